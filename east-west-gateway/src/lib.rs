@@ -23,3 +23,4 @@ mod shell;
 
 pub use config::{LinkProfileName, Section, Transport};
 pub use shell::{Config, Error, run};
+pub use tombolo_pool::links::LACKS_BBR;

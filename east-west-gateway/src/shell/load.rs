@@ -28,6 +28,7 @@ struct History {
     /// Earlier totals, oldest first.
     earlier: VecDeque<(Instant, Traffic)>,
     load: LinkLoad,
+    lacks_bbr: bool,
 }
 
 impl LoadMeter {
@@ -37,6 +38,11 @@ impl LoadMeter {
             .get(cluster)
             .map(|history| history.load)
             .unwrap_or_default()
+    }
+
+    /// Whether a tunnel to `cluster` would be faster with BBR, as of the last measurement.
+    pub(super) fn lacks_bbr(&self, cluster: &ClusterId) -> bool {
+        self.links.get(cluster).is_some_and(|history| history.lacks_bbr)
     }
 
     /// Counts the rest of a tunnel that has closed.
@@ -59,12 +65,14 @@ impl LoadMeter {
     ) {
         for history in self.links.values_mut() {
             history.load = LinkLoad::default();
+            history.lacks_bbr = false;
         }
 
         for tunnel in tunnels {
-            let load = &mut self.count(tunnel, metrics).load;
-            load.tunnels += 1;
-            load.flows += tunnel.open_flows() as u64;
+            let history = self.count(tunnel, metrics);
+            history.load.tunnels += u64::from(!tunnel.is_silent());
+            history.load.flows += tunnel.open_flows() as u64;
+            history.lacks_bbr |= tunnel.lacks_bbr();
         }
 
         for (cluster, history) in &mut self.links {

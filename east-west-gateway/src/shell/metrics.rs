@@ -156,7 +156,7 @@ impl Metrics {
             link_state: registry.add("link_state", "0 unknown, 1 up, 2 suspect, 3 down"),
             link_rtt_seconds: registry
                 .add("link_rtt_seconds", "Smoothed round trip time to the best gateway"),
-            link_tunnels: registry.add("link_tunnels", "Open tunnels to the cluster"),
+            link_tunnels: registry.add("link_tunnels", "Open tunnels to the cluster that are not silent"),
             link_flows_open: registry.add("link_flows_open", "Open flows in these tunnels"),
             link_sent_bytes: registry.add("link_sent_bytes", "Payload to the cluster"),
             link_received_bytes: registry.add("link_received_bytes", "Payload from the cluster"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tombolo_daemon::supervise::TaskResult;
-use tombolo_pool::links::Target;
+use tombolo_pool::links::{LACKS_BBR, Target};
 use tombolo_pool::{Dialler, Notice, View};
 use tombolo_proxy::upstream::Links;
 use tombolo_tunnel::Tunnel;
@@ -94,10 +94,14 @@ impl Peers {
         let mut reports = BTreeMap::new();
 
         for (id, link) in &view.clusters {
-            let report = LinkReport {
+            let mut report = LinkReport {
                 load: self.meter.load(id),
                 ..link.report.clone()
             };
+            // Only a link that is up has no reason.
+            if report.reason.is_empty() && self.meter.lacks_bbr(id) {
+                LACKS_BBR.clone_into(&mut report.reason);
+            }
             if old.get(id).map(|old| old.state) != Some(report.state) {
                 info!(cluster = %id, state = ?report.state, peer = report.peer, reason = report.reason, "link changed");
             }
@@ -116,11 +120,16 @@ impl Peers {
     }
 }
 
-/// Whether `view` differs from the `old` reports at most in round trips and loads.
+/// Whether `view` differs from the `old` reports at most in round trips, loads and loss.
 fn is_unchanged(old: &LinkTable, view: &View) -> bool {
     fn essence(report: &LinkReport) -> impl PartialEq {
         let path = (&report.transport, &report.peer, report.reversed);
-        (&report.cluster, report.state, &report.reason, path)
+        let reason = if report.reason == LACKS_BBR {
+            ""
+        } else {
+            &report.reason
+        };
+        (&report.cluster, report.state, reason, path)
     }
 
     let new = view.clusters.values().map(|link| essence(&link.report));

@@ -43,6 +43,10 @@ pub const REDIAL_MAX: Duration = Duration::from_secs(2);
 pub const BOTH_DIAL_OUT: &str =
     "both clusters only dial out; give one of them a gateway address that the other can reach";
 
+/// Link reason if it is up, but slow.
+pub const LACKS_BBR: &str =
+    "it loses packets, and the gateway's node has not loaded the kernel module tcp_bbr";
+
 const NO_MEMBER: &str = "the cluster is no longer a member";
 
 /// The links to all other clusters.

@@ -4,6 +4,8 @@
 //! - Each replica gets *probes* in one tunnel. They are fast only while this side waits for an answer.
 //! - A lost packet stalls a whole TCP tunnel, so probes take one without flows.
 //! - Any other tunnel gets a ping if there is a doubt about it or about the probes, and rarely while it is idle.
+//! - A *gap* is a time in which a replica is down and silent. Its other TCP tunnels send nothing then, so
+//!   they work at once afterwards. A held tunnel gets a ping when the kernel's keepalive shows that it works.
 //! - Silence counts only while a ping is unanswered.
 //!
 //! The tests are those of `tombolo_pool::links`, because probes and dials work together.

@@ -5,6 +5,7 @@ pub(crate) mod cut;
 pub(crate) mod gathered;
 pub(crate) mod h2;
 pub(crate) mod halves;
+pub(crate) mod hold;
 pub(crate) mod paced;
 pub(crate) mod pings;
 pub(crate) mod quic;

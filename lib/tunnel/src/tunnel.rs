@@ -15,8 +15,10 @@ use crate::control::{Demand, Kind};
 use crate::health::{Fitness, Health};
 use crate::limits::CONTROL_QUEUE;
 use crate::liveness::SILENCE_MAX;
+use crate::loss::LOSS_REPORTED_FOR;
 use crate::metrics::{Direction, ResetReason, Transport};
 use crate::monitor::Cadence;
+use crate::shell::carrier::Carrier;
 use crate::tunnel_state::{Command, PeerConnection, TunnelContext, TunnelState, own_flows_max};
 
 mod incoming;
@@ -170,6 +172,17 @@ impl Tunnel {
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.0.traffic.is_busy.load(Ordering::Relaxed)
+    }
+
+    /// Whether the tunnel has lost packets lately, and the kernel has no BBR for it.
+    #[must_use]
+    pub fn lacks_bbr(&self) -> bool {
+        let Carrier::H2(connection) = &self.0.carrier else {
+            return false;
+        };
+        connection
+            .bbr_refused_at()
+            .is_some_and(|at| at.elapsed() < LOSS_REPORTED_FOR)
     }
 
     /// What the tunnel has carried so far.

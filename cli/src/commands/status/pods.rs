@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tombolo_clusterset::{LinkState, shortened_list};
-use tombolo_gateway::Transport;
+use tombolo_gateway::{LACKS_BBR, Transport};
 use tombolo_wire::convert::LinkReport;
 
 use super::findings::Finding;
@@ -87,25 +87,31 @@ pub(super) fn links(observed: &ObservedCluster) -> Vec<Finding> {
     broken
         .into_values()
         .map(finding)
-        .chain(one_way_links(observed))
+        .chain(impaired_links(observed))
         .collect()
 }
 
-fn one_way_links(observed: &ObservedCluster) -> impl Iterator<Item = Finding> {
+/// Links that are up, but have a fault.
+fn impaired_links(observed: &ObservedCluster) -> impl Iterator<Item = Finding> {
     let links = observed.links.values();
+    let impaired = links.filter(|link| link.state == LinkState::Up && !link.reason.is_empty());
 
-    links
-        .filter(|link| link.state == LinkState::Up && !link.reason.is_empty())
-        .map(|link| {
-            Finding::warning(
-                format!("{} → {}", observed.cluster, link.cluster),
-                format!(
-                    "the link works only because {} dials: {}",
-                    link.cluster, link.reason
-                ),
-                "check its `gateway.advertise`, its load balancer and the firewalls",
-            )
-        })
+    impaired.map(|link| {
+        let about = format!("{} → {}", observed.cluster, link.cluster);
+        if link.reason == LACKS_BBR {
+            let advice = format!("run `modprobe tcp_bbr` on the nodes of {}", observed.cluster);
+            return Finding::warning(about, format!("the link is slow: {LACKS_BBR}"), advice);
+        }
+
+        Finding::warning(
+            about,
+            format!(
+                "the link works only because {} dials: {}",
+                link.cluster, link.reason
+            ),
+            "check its `gateway.advertise`, its load balancer and the firewalls",
+        )
+    })
 }
 
 #[cfg(test)]
@@ -158,6 +164,26 @@ mod tests {
         );
         assert!(findings(Transport::Auto, LinkState::Down).is_empty());
         assert!(findings(Transport::Quic, LinkState::Up).is_empty());
+    }
+
+    #[test]
+    fn a_lossy_link_names_the_kernel_module() {
+        let mut west = fixtures::west();
+        for link in west.links.values_mut() {
+            link.state = LinkState::Up;
+            link.reason = LACKS_BBR.to_owned();
+        }
+
+        let line = links(&west)[0].line();
+
+        assert!(
+            line.starts_with("warning: west → east: the link is slow"),
+            "{line}"
+        );
+        assert!(
+            line.ends_with("`modprobe tcp_bbr` on the nodes of west"),
+            "{line}"
+        );
     }
 
     #[test]

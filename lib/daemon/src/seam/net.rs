@@ -21,7 +21,7 @@ use tokio::net::UdpSocket;
 
 use crate::uds::{Socket, UdsError};
 
-pub use acknowledgements::{Acknowledgements, Segments};
+pub use acknowledgements::{Acknowledgements, RoundTrips, Segments};
 pub use faulty::FaultyNetwork;
 pub use host::{HostNetwork, Keepalive};
 pub use silence_limit::{SilenceLimit, UNSENT_MAX};

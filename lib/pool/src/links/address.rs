@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use tombolo_daemon::backoff::Backoff;
+use tombolo_tunnel::TransportChoice;
+use tombolo_tunnel::limits::TRANSPORT_RETRY_PAUSES;
 
 use super::{REDIAL_BASE, REDIAL_MAX};
 
@@ -17,20 +19,29 @@ const DIALS_MAX: usize = 6;
 /// More failures than the dials that one restart of a gateway can break.
 const FAILURES_BEFORE_WARNING: u32 = DIALS_MAX as u32 + 2;
 
-/// After so many failures beside a link that works, an address is dialled only every [`RARE_REDIAL_EVERY`].
+/// After so many failures in a row, an address is dialled over QUIC only every [`RARE_QUIC_EVERY`]. If the link
+/// works meanwhile, it is dialled at all only every [`RARE_REDIAL_EVERY`].
 const FAILURES_BEFORE_RARE: u32 = 30;
 const RARE_REDIAL_EVERY: Duration = Duration::from_secs(30);
 
+/// A dial without an answer costs about 20 kB over QUIC, and a fiftieth of that over TCP.
+const RARE_QUIC_EVERY: Duration = TRANSPORT_RETRY_PAUSES.1;
+
 #[derive(Debug)]
 pub(super) struct Address {
+    transport: TransportChoice,
     running: usize,
     redial_at: Instant,
+    /// When a dial has last used QUIC, or could have.
+    quic_dialled_at: Instant,
     /// No dial begins before this time.
     paused_until: Instant,
     backoff: Backoff,
     /// Why the last dial has failed.
     pub(super) failure: Option<String>,
-    /// The failures in a row while the link was up.
+    /// The failures in a row.
+    failures: u32,
+    /// Those of them while the link was up.
     harmless_failures: u32,
     /// Whether its gateway has asked to leave a tunnel since the last dial.
     pub(super) is_leaving: bool,
@@ -41,13 +52,16 @@ pub(super) struct Address {
 }
 
 impl Address {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(transport: TransportChoice, now: Instant) -> Self {
         Self {
+            transport,
             running: 0,
             redial_at: now,
+            quic_dialled_at: now,
             paused_until: now,
             backoff: Backoff::decorrelated(REDIAL_BASE, REDIAL_MAX),
             failure: None,
+            failures: 0,
             harmless_failures: 0,
             is_leaving: false,
             waits_since: now,
@@ -81,6 +95,9 @@ impl Address {
             _ if self.harmless_failures >= FAILURES_BEFORE_RARE => {
                 Some(self.redial_at + (RARE_REDIAL_EVERY - REDIAL_EVERY))
             }
+            _ if self.transport == TransportChoice::Quic && self.is_long_dead() => {
+                Some(self.quic_dialled_at + RARE_QUIC_EVERY)
+            }
             0 => Some(self.paused_until),
             running if running < DIALS_MAX => Some(self.redial_at),
             _ => None,
@@ -92,18 +109,27 @@ impl Address {
         now >= self.paused_until && !(self.failure.is_some() && self.running > 0)
     }
 
-    pub(super) fn on_dial_begun(&mut self, now: Instant) {
+    /// Counts a dial, and returns its transport.
+    pub(super) fn begin_dial(&mut self, now: Instant) -> TransportChoice {
         if self.running == 0 {
             self.waits_since = now;
         }
         self.running += 1;
         self.redial_at = now + REDIAL_EVERY;
+
+        let skips_quic = self.is_long_dead() && now < self.quic_dialled_at + RARE_QUIC_EVERY;
+        if skips_quic && self.transport == TransportChoice::Auto {
+            return TransportChoice::H2;
+        }
+        self.quic_dialled_at = now;
+        self.transport
     }
 
     pub(super) fn on_dialled(&mut self, now: Instant) {
         self.waits_since = now;
         self.running = self.running.saturating_sub(1);
         self.failure = None;
+        self.failures = 0;
         self.harmless_failures = 0;
         self.is_leaving = false;
     }
@@ -111,6 +137,7 @@ impl Address {
     pub(super) fn on_dial_failed(&mut self, reason: String, now: Instant, rng: &mut impl rand::Rng) {
         self.running = self.running.saturating_sub(1);
         self.failure = Some(reason);
+        self.failures = self.failures.saturating_add(1);
         self.harmless_failures = self.harmless_failures.saturating_add(1);
         self.pause(now, rng);
     }
@@ -136,6 +163,15 @@ impl Address {
     pub(super) fn on_confirmed(&mut self) {
         self.backoff.reset();
     }
+
+    /// The link was just lost, or a new process of the other cluster has dialled. QUIC is worth a try again.
+    pub(super) fn forget_failures(&mut self) {
+        self.failures = 0;
+    }
+
+    fn is_long_dead(&self) -> bool {
+        self.failures >= FAILURES_BEFORE_RARE
+    }
 }
 
 #[cfg(test)]
@@ -147,9 +183,9 @@ mod tests {
     fn no_flow_waits_for_dials_that_hang() {
         let dial_time = Duration::from_millis(350);
         let start = Instant::now();
-        let mut address = Address::new(start);
-        address.on_dial_begun(start);
-        address.on_dial_begun(start);
+        let mut address = Address::new(TransportChoice::Auto, start);
+        address.begin_dial(start);
+        address.begin_dial(start);
 
         address.on_dialled(start + dial_time / 2);
         address.poll(dial_time, start + dial_time);

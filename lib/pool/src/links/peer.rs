@@ -90,7 +90,7 @@ impl Peer {
         for address in gateways {
             self.addresses
                 .entry(*address)
-                .or_insert_with(|| Address::new(now));
+                .or_insert_with(|| Address::new(self.settings.transport, now));
         }
 
         let is_removed = |member: &Member| member.dialled.is_some_and(|address| !gateways.contains(&address));
@@ -123,9 +123,12 @@ impl Peer {
         if !dial.is_for_datagrams {
             dials.on_dialled(now);
 
-            let is_new_replica = !self.replicas().contains(&info.replica);
-            self.search.on_dial_ended(is_new_replica);
-            if !is_new_replica && !info.health.is_probe && self.has_enough(dial.address, now) {
+            let has_replica =
+                |member: &Member| member.dialled.is_some() && member.info.replica == info.replica;
+            self.search.on_dial_ended(!self.members.values().any(has_replica));
+
+            let has_flow_tunnel = self.replicas().contains(&info.replica);
+            if has_flow_tunnel && !info.health.is_probe && self.has_enough(dial.address, now) {
                 return vec![self.retire(info.id, size::NOT_NEEDED)];
             }
         }
@@ -161,6 +164,7 @@ impl Peer {
             .all(|member| member.info.replica != info.replica)
         {
             self.search = Search::thorough();
+            self.addresses.values_mut().for_each(Address::forget_failures);
         }
         self.members.insert(info.id, Member::new(info, None, now));
     }
@@ -337,6 +341,7 @@ impl Peer {
 
         if was_up && link.state != LinkState::Up {
             self.damping.flap(now);
+            self.addresses.values_mut().for_each(Address::forget_failures);
         } else if link.state == LinkState::Up && self.damping.suppresses(now) {
             link.state = LinkState::Suspect;
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use tombolo_clusterset::{Label, LinkState};
 use tombolo_test_support::fixtures;
+use tombolo_tunnel::TransportChoice;
 
 use self::harness::{GATEWAY, Harness, SECOND, address, targets};
 use super::*;

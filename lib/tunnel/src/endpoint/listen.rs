@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{Mutex, OwnedSemaphorePermit};
 use tokio_rustls::TlsAcceptor;
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::connection_limit::{ConnectionSlot, source_of};
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::seam::Seams;
-use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener};
+use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream};
 use tombolo_trust::CertificateDer;
 
 use super::{BindError, Inner, dialler_permit};
@@ -241,9 +241,10 @@ pub(super) async fn accept_h2(inner: Arc<Inner>, listener: Listener) {
             .identity
             .server_tls(dialler_permit(), h2::protocols(inner.flow_control)),
     );
+    let turn = Arc::new(Mutex::new(()));
 
     loop {
-        let (stream, remote) = match listener.accept().await {
+        let (mut stream, remote) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections; has the process reached its limit of open files?");
@@ -263,11 +264,13 @@ pub(super) async fn accept_h2(inner: Arc<Inner>, listener: Listener) {
         };
 
         let acceptor = acceptor.clone();
+        let turn = Arc::clone(&turn);
         inner.spawn(|inner| async move {
             let generation = inner.identity.generation();
             let cluster = Arc::new(OnceLock::new());
             let handshake = async {
                 tcp_options::configure(&stream, Direction::Inbound)?;
+                wait_for_turn(&mut stream, &turn).await?;
                 let stream = PacedStream::new(stream)?;
                 let stream = CutStream::new(stream, Arc::clone(&inner.cut), Arc::clone(&cluster));
                 let tls = acceptor.accept(ReadAhead::new(stream)).await?;
@@ -293,6 +296,17 @@ pub(super) async fn accept_h2(inner: Arc<Inner>, listener: Listener) {
 /// front of the probes of open tunnels.
 async fn let_others_run() {
     tokio::task::yield_now().await;
+}
+
+/// The hellos of many accepted connections can arrive together, so these take turns too.
+async fn wait_for_turn(stream: &mut Stream, turn: &Mutex<()>) -> io::Result<()> {
+    if let Stream::Tcp(tcp) = stream {
+        tcp.readable().await?;
+    }
+
+    let _turn = turn.lock().await;
+    let_others_run().await;
+    Ok(())
 }
 
 /// Creates a tunnel from a new connection. Returns `slot` if the handshake failed.

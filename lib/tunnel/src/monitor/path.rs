@@ -42,6 +42,8 @@ pub struct Sample {
     /// Whether this side has an unanswered open, or has sent for one of its flows since the last answer or
     /// ping.
     pub awaits_answer: bool,
+    /// Whether the peer's kernel has answered a keepalive while the tunnel was held. Its path works then.
+    pub has_keepalive_answer: bool,
     /// Whether it has flows of either side.
     pub has_flows: bool,
     /// Whether it takes no new flows.
@@ -55,6 +57,8 @@ pub struct Verdict {
     pub tunnel: u64,
     /// Whether to send a ping in it.
     pub sends_ping: bool,
+    /// Whether it must send nothing until the next verdict.
+    pub is_held: bool,
     /// Its state, for new flows.
     pub health: Health,
     /// Its silence, for open flows.
@@ -155,12 +159,18 @@ impl Path {
         self.is_tcp() && self.sample.has_flows
     }
 
+    /// Whether its bytes would only start the kernel's backoff. A ping has started it already.
+    pub(super) fn is_held(&self, is_gap: bool) -> bool {
+        is_gap && self.is_tcp() && !self.is_pinged()
+    }
+
     /// Whether the tunnel itself needs a ping. An answer takes at most `answer_time`.
-    pub(super) fn needs_ping(&self, answer_time: Duration, now: Instant) -> bool {
+    pub(super) fn needs_ping(&self, answer_time: Duration, is_gap: bool, now: Instant) -> bool {
         let is_overdue = |since: Option<Instant>| since.is_some_and(|since| now >= since + answer_time);
         let is_ending = self.liveness.tunnel_silence() + LAST_PING_BEFORE >= SILENCE_MAX;
+        let lacks_answer = is_overdue(self.awaits_since) && !self.is_held(is_gap);
 
-        is_overdue(self.awaits_since) || is_overdue(self.pinged_at) || is_ending
+        lacks_answer || self.sample.has_keepalive_answer || is_overdue(self.pinged_at) || is_ending
     }
 
     /// The dialler's pings usually spare the listener its own.
@@ -177,7 +187,14 @@ impl Path {
     }
 
     /// `around` has the signs of replica and cluster. A tunnel that was not asked is as alive as its replica.
-    pub(super) fn judge(&mut self, tunnel: u64, health: Health, around: Signs, now: Instant) -> Verdict {
+    pub(super) fn judge(
+        &mut self,
+        tunnel: u64,
+        health: Health,
+        around: Signs,
+        is_gap: bool,
+        now: Instant,
+    ) -> Verdict {
         let is_refused = self.sample.is_refused;
         let signs = Signs {
             tunnel: self.is_heard || (around.replica && self.silence(now).is_zero() && !is_refused),
@@ -189,6 +206,7 @@ impl Path {
         Verdict {
             tunnel,
             sends_ping: std::mem::take(&mut self.sends_ping),
+            is_held: self.is_held(is_gap),
             health,
             silence: self.liveness.check(step),
             loss: self.liveness.loss(self.sample.rtt),

@@ -155,10 +155,11 @@ impl Replica {
     pub(super) fn ping_doubtful_tunnels(&mut self, cluster_heard_at: Instant) {
         let now = self.now;
         let answer_time = self.answer_time();
+        let is_gap = self.is_gap();
         for path in self
             .paths
             .values_mut()
-            .filter(|path| path.needs_ping(answer_time, now))
+            .filter(|path| path.needs_ping(answer_time, is_gap, now))
         {
             path.ping(now);
         }
@@ -180,6 +181,11 @@ impl Replica {
         }
     }
 
+    /// Whether the replica is down, and nothing arrives from it.
+    fn is_gap(&self) -> bool {
+        self.tracker.state() == LinkState::Down && self.silence() >= self.stall_time()
+    }
+
     /// Whether it answers, and is not shutting down.
     pub(super) fn is_place_for_flows(&self) -> bool {
         self.is_alive() && self.any(|path| !path.sample.is_leaving)
@@ -194,12 +200,13 @@ impl Replica {
             ..Signs::default()
         };
 
+        let is_gap = self.is_gap();
         let probe = self.probe_tunnel();
         let health = |(tunnel, path): (&u64, &Path)| self.health(path, probe == Some(*tunnel));
         let healths: Vec<Health> = self.paths.iter().map(health).collect();
 
         (self.paths.iter_mut().zip(healths))
-            .map(|((tunnel, path), health)| path.judge(*tunnel, health, around, self.now))
+            .map(|((tunnel, path), health)| path.judge(*tunnel, health, around, is_gap, self.now))
             .collect()
     }
 

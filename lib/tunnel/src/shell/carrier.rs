@@ -127,6 +127,18 @@ impl Carrier {
         }
     }
 
+    /// Stops or resumes all sending. QUIC needs no hold, because each answer ends its backoff.
+    pub(crate) fn set_held(&self, is_held: bool) {
+        if let Self::H2(connection) = self {
+            connection.set_held(is_held);
+        }
+    }
+
+    /// See [`H2Carrier::is_acknowledged_within`].
+    pub(crate) fn is_acknowledged_within(&self, time: Duration) -> bool {
+        matches!(self, Self::H2(connection) if connection.is_acknowledged_within(time))
+    }
+
     /// The peer's current address. A QUIC peer may change it.
     pub(crate) fn remote_addr(&self) -> SocketAddr {
         match self {

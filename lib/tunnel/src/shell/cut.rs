@@ -18,7 +18,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tombolo_clusterset::ClusterId;
 
-use super::paced::{BatchSize, PacedStream};
+use super::paced::PacedStream;
 
 /// The cut clusters, and the cluster of each peer address.
 #[derive(Debug, Default)]
@@ -231,8 +231,8 @@ impl CutStream {
         Arc::clone(&self.reads)
     }
 
-    pub(crate) fn batch(&self) -> BatchSize {
-        self.inner.batch()
+    pub(crate) fn get_ref(&self) -> &PacedStream {
+        &self.inner
     }
 
     fn stalls(&self, cx: &Context<'_>) -> bool {

@@ -24,15 +24,18 @@ use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::Instant;
 use tokio_rustls::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tombolo_daemon::seam::net::Acknowledgements;
 
 use super::carrier::Stream;
 use super::cut::CutStream;
 use super::gathered::Gathered;
 use super::halves::{RecvHalf, SendHalf, h2_error};
-use super::paced::BatchSize;
+use super::hold::Hold;
+use super::paced::{BatchSize, BbrRefusal, PacedStream, SocketAddresses};
 use super::read_ahead::ReadAhead;
 use crate::compat;
 use crate::limits::{CLOSE_TIMEOUT, FlowControl, Limits, PARKED_STREAMS, SEND_BUFFER};
@@ -93,6 +96,10 @@ fn negotiated(tls: &Tls) -> io::Result<FlowControl> {
     }
 }
 
+fn socket(tls: &Tls) -> &PacedStream {
+    tls.get_ref().0.get_ref().get_ref()
+}
+
 /// Collects the writes to `tls`. A whole batch then leaves in one system call.
 fn gathered(mut tls: Tls, batch: &BatchSize) -> Gathered<Tls> {
     let limit = Some(2 * BATCH_MAX);
@@ -111,6 +118,9 @@ pub(crate) struct H2Carrier {
     flow_control: FlowControl,
     reads: Arc<AtomicU64>,
     batch: BatchSize,
+    hold: Hold,
+    addresses: Option<SocketAddresses>,
+    bbr_refusal: BbrRefusal,
     turns: Turns,
     opener: Opener,
     incoming: Mutex<mpsc::Receiver<Stream>>,
@@ -138,7 +148,10 @@ impl H2Carrier {
     ) -> io::Result<Self> {
         let flow_control = negotiated(&tls)?;
         let reads = tls.get_ref().0.get_ref().reads();
-        let batch = tls.get_ref().0.get_ref().batch();
+        let batch = socket(&tls).batch();
+        let hold = socket(&tls).hold();
+        let addresses = socket(&tls).addresses();
+        let bbr_refusal = socket(&tls).bbr_refusal();
         let io = gathered(tls, &batch);
 
         let handshake = client_settings(flow_control, limits).handshake(io.clone());
@@ -181,6 +194,9 @@ impl H2Carrier {
             flow_control,
             reads,
             batch,
+            hold,
+            addresses,
+            bbr_refusal,
             turns: Turns::of_http2(),
             opener: Opener::Client(requests),
             incoming: Mutex::new(incoming),
@@ -200,7 +216,10 @@ impl H2Carrier {
         let flow_control = negotiated(&tls)?;
         let reads = tls.get_ref().0.get_ref().reads();
         let streams = limits.flows_per_tunnel + PARKED_STREAMS + 1;
-        let batch = tls.get_ref().0.get_ref().batch();
+        let batch = socket(&tls).batch();
+        let hold = socket(&tls).hold();
+        let addresses = socket(&tls).addresses();
+        let bbr_refusal = socket(&tls).bbr_refusal();
         let io = gathered(tls, &batch);
 
         let handshake = server_settings(flow_control, limits, streams).handshake::<_, Bytes>(io.clone());
@@ -220,6 +239,9 @@ impl H2Carrier {
             flow_control,
             reads,
             batch,
+            hold,
+            addresses,
+            bbr_refusal,
             turns: Turns::of_http2(),
             opener,
             incoming: Mutex::new(incoming),
@@ -244,6 +266,31 @@ impl H2Carrier {
 
     pub(crate) fn batch_bytes(&self) -> usize {
         self.batch.bytes()
+    }
+
+    /// See [`BbrRefusal`].
+    pub(crate) fn bbr_refused_at(&self) -> Option<Instant> {
+        *self.bbr_refusal.lock()
+    }
+
+    /// Whether the peer's kernel has acknowledged anything within `time`, such as a keepalive.
+    pub(crate) fn is_acknowledged_within(&self, time: Duration) -> bool {
+        let Some(SocketAddresses { local, peer }) = self.addresses else {
+            return false;
+        };
+
+        match Acknowledgements::between(local, peer) {
+            Ok(state) => state.is_some_and(|state| state.age < time),
+            // A wrong hold is worse than a backoff.
+            Err(error) => {
+                tracing::debug!(%error, "the kernel does not tell the acknowledgements of a tunnel");
+                true
+            }
+        }
+    }
+
+    pub(crate) fn set_held(&self, is_held: bool) {
+        self.hold.set(is_held);
     }
 
     /// None while the connection is fast.

@@ -1,16 +1,19 @@
-//! The TCP connection of a tunnel. It keeps as few unsent bytes as [`crate::pace`] decides, and
-//! changes to BBR when [`crate::loss`] says so.
+//! The TCP connection of a tunnel. It keeps as few unsent bytes as [`crate::pace`] decides, changes to
+//! BBR when [`crate::loss`] says so, and sends nothing while it is [held](super::hold).
 
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use tombolo_daemon::seam::net::{Acknowledgements, Stream};
 
+use super::hold::Hold;
 use super::tcp_options;
 use crate::loss::LossMeter;
 use crate::pace::{BATCH_MIN, BATCH_USUAL, Pace};
@@ -30,13 +33,25 @@ impl BatchSize {
     }
 }
 
+/// When the connection last lost packets, and the kernel refused BBR. Clones share it.
+pub(crate) type BbrRefusal = Arc<Mutex<Option<Instant>>>;
+
+/// The kernel finds a connection by these.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SocketAddresses {
+    pub(crate) local: SocketAddr,
+    pub(crate) peer: SocketAddr,
+}
+
 #[derive(Debug)]
 pub(crate) struct PacedStream {
     inner: Stream,
     pace: Pace,
     /// None once the congestion control is final.
     loss: Option<LossMeter>,
+    bbr_refusal: BbrRefusal,
     batch: BatchSize,
+    hold: Hold,
     /// The bytes since the kernel last had room.
     unchecked: usize,
 }
@@ -47,7 +62,9 @@ impl PacedStream {
             inner,
             pace: Pace::new(Instant::now()),
             loss: Some(LossMeter::new(Instant::now())),
+            bbr_refusal: BbrRefusal::default(),
             batch: BatchSize(Arc::default()),
+            hold: Hold::default(),
             unchecked: 0,
         };
         stream.set_batch(BATCH_MIN)?;
@@ -56,6 +73,26 @@ impl PacedStream {
 
     pub(crate) fn batch(&self) -> BatchSize {
         self.batch.clone()
+    }
+
+    pub(crate) fn bbr_refusal(&self) -> BbrRefusal {
+        Arc::clone(&self.bbr_refusal)
+    }
+
+    /// None unless it is a TCP socket of the host.
+    pub(crate) fn addresses(&self) -> Option<SocketAddresses> {
+        let Stream::Tcp(tcp) = &self.inner else {
+            return None;
+        };
+
+        Some(SocketAddresses {
+            local: tcp.local_addr().ok()?,
+            peer: tcp.peer_addr().ok()?,
+        })
+    }
+
+    pub(crate) fn hold(&self) -> Hold {
+        self.hold.clone()
     }
 
     /// Asks the kernel once for each small batch. It keeps the limit of large ones by itself.
@@ -79,10 +116,14 @@ impl PacedStream {
 
         if meter.on_written(written, now)
             && let Some(state) = Acknowledgements::of(tcp)?
-            && meter.is_lossy(state.segments)
+            && meter.is_lossy(state.segments, state.round_trips)
         {
-            self.loss = None;
-            tcp_options::use_bbr(tcp);
+            let changed = tcp_options::use_bbr(tcp);
+            tracing::debug!(peer = ?tcp.peer_addr(), ?changed, "a tunnel loses packets, and asks for BBR");
+
+            // A refusal is not final, because the node may load the module later.
+            *self.bbr_refusal.lock() = changed.is_err().then_some(now);
+            self.loss.take_if(|_| changed.is_ok());
         }
         Ok(())
     }
@@ -119,6 +160,8 @@ impl AsyncWrite for PacedStream {
         cx: &mut Context<'_>,
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.hold.poll_released(cx));
+
         let written = match self.poll_room(cx)?.is_ready() {
             true => Pin::new(&mut self.inner).poll_write_vectored(cx, bytes)?,
             false => Poll::Pending,

@@ -47,22 +47,17 @@ pub(crate) fn configure(stream: &Stream, direction: Direction) -> io::Result<()>
     Ok(())
 }
 
-/// Changes the congestion control of a tunnel that loses packets.
+/// Changes the congestion control of a tunnel to BBR.
 #[cfg(target_os = "linux")]
-pub(crate) fn use_bbr(tcp: &TcpStream) {
-    let peer = tcp.peer_addr().ok();
-
-    match SockRef::from(tcp).set_tcp_congestion(b"bbr") {
-        Ok(()) => tracing::debug!(?peer, "a tunnel loses packets, and uses BBR now"),
-        Err(error) => {
-            tracing::info!(?peer, %error, "a tunnel loses packets; it is faster if the node has loaded the module tcp_bbr")
-        }
-    }
+pub(crate) fn use_bbr(tcp: &TcpStream) -> io::Result<()> {
+    SockRef::from(tcp).set_tcp_congestion(b"bbr")
 }
 
 /// Only Linux has BBR.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn use_bbr(_tcp: &TcpStream) {}
+pub(crate) fn use_bbr(_tcp: &TcpStream) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
 
 #[cfg(target_os = "linux")]
 mod linux {
@@ -85,6 +80,9 @@ mod linux {
     pub(super) fn configure(socket: &Socket) -> io::Result<()> {
         // Without this, shorter pauses would also make the kernel give up sooner.
         socket.set_tcp_user_timeout(Some(IDLE_TIMEOUT))?;
+
+        // With fewer than four packets in flight, the first six pauses do not double. That bridges gaps of 2 s.
+        socket.set_tcp_thin_linear_timeouts(true)?;
 
         if let Err(error) = setsockopt(socket, RtoMax, &(RETRANSMIT_PAUSE_MAX.as_millis() as usize)) {
             tracing::debug!(%error, "the kernel cannot limit the pause between retransmissions");

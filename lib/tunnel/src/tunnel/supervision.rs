@@ -27,6 +27,7 @@ pub(super) struct Supervision {
     reclaimed_at: Instant,
     /// When the payload was last counted, and the count.
     payload: (Instant, u64),
+    held_since: Option<Instant>,
 }
 
 impl Supervision {
@@ -35,6 +36,7 @@ impl Supervision {
             tunnel,
             reclaimed_at: now,
             payload: (now, 0),
+            held_since: None,
         }
     }
 
@@ -56,6 +58,8 @@ impl Supervision {
         // Taken first, so that the counts include it.
         let pong = state.signals.take_pong();
         let carrier = state.carrier.sample();
+        let has_flows = self.tunnel.open_flows() > 0;
+        let is_acknowledged_since = |since: Instant| state.carrier.is_acknowledged_within(since.elapsed());
 
         Sample {
             received: ReceiveCounts {
@@ -67,7 +71,8 @@ impl Supervision {
             rtt: carrier.rtt.unwrap_or(state.rtt_min()),
             is_refused: carrier.is_refused,
             awaits_answer: state.signals.awaits_answer(),
-            has_flows: self.tunnel.open_flows() > 0,
+            has_keepalive_answer: has_flows && self.held_since.is_some_and(is_acknowledged_since),
+            has_flows,
             is_leaving: state.is_leaving(),
         }
     }
@@ -85,6 +90,8 @@ impl Supervision {
             );
         }
 
+        state.carrier.set_held(verdict.is_held);
+        self.held_since = verdict.is_held.then(|| self.held_since.unwrap_or(now));
         if verdict.sends_ping {
             state.signals.clear_question();
             state.signals.ping.notify_one();

@@ -3,6 +3,7 @@
 //! sock_diag(7) gives the same `tcp_info` as the socket option, and needs neither unsafe code nor a privilege.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -18,6 +19,17 @@ pub struct Acknowledgements {
     pub age: Duration,
     /// The segments with data so far.
     pub segments: Segments,
+    /// Their round trips.
+    pub round_trips: RoundTrips,
+}
+
+/// The round trips of a connection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RoundTrips {
+    /// The shortest one of the last minutes.
+    pub shortest: Duration,
+    /// The moving average, with the time in queues.
+    pub smoothed: Duration,
 }
 
 /// Counts of sent segments. They wrap around.
@@ -31,17 +43,25 @@ pub struct Segments {
 
 impl Acknowledgements {
     /// Those of `stream`. None if the connection has ended, or if the system is not Linux.
-    #[cfg(target_os = "linux")]
     pub fn of(stream: &TcpStream) -> io::Result<Option<Self>> {
-        match linux::ask(stream) {
+        let ask = || Self::between(stream.local_addr()?, stream.peer_addr()?);
+
+        // A connection that has just ended is unknown to the kernel.
+        match ask().map_err(|error| stream.peer_addr().err().unwrap_or(error)) {
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(None),
-            answer => answer.map(Some),
+            answer => answer,
         }
+    }
+
+    /// Those of the connection with these addresses.
+    #[cfg(target_os = "linux")]
+    pub fn between(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Self>> {
+        linux::ask(local, peer).map(Some)
     }
 
     /// Only Linux tells them.
     #[cfg(not(target_os = "linux"))]
-    pub fn of(_stream: &TcpStream) -> io::Result<Option<Self>> {
+    pub fn between(_local: SocketAddr, _peer: SocketAddr) -> io::Result<Option<Self>> {
         Ok(None)
     }
 }
@@ -56,7 +76,7 @@ mod linux {
         AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
     };
 
-    use super::{Acknowledgements, Duration, Segments, TcpStream, io};
+    use super::{Acknowledgements, Duration, RoundTrips, Segments, io};
 
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const INET_DIAG_INFO: u16 = 2;
@@ -73,28 +93,25 @@ mod linux {
     const RETRANSMITS_AND_PROBES_AT: usize = 2;
     const LAST_DATA_SENT_AT: usize = 44;
     const LAST_ACK_RECEIVED_AT: usize = 56;
+    const RTT_AT: usize = 68;
     const TOTAL_RETRANSMISSIONS_AT: usize = 100;
+    const MIN_RTT_AT: usize = 148;
     const DATA_SEGMENTS_SENT_AT: usize = 156;
 
-    pub(super) fn ask(stream: &TcpStream) -> io::Result<Acknowledgements> {
+    pub(super) fn ask(local: SocketAddr, peer: SocketAddr) -> io::Result<Acknowledgements> {
         let kernel = socket_with(
             AddressFamily::NETLINK,
             SocketType::DGRAM,
             SocketFlags::CLOEXEC,
             Some(netlink::SOCK_DIAG),
         )?;
-        send(
-            &kernel,
-            &request(stream.local_addr()?, stream.peer_addr()?),
-            SendFlags::empty(),
-        )?;
+        send(&kernel, &request(local, peer), SendFlags::empty())?;
 
         // The kernel answers while the request is sent.
         let mut buffer = [0; ANSWER_BYTES_MAX];
         let (length, _) = recv(&kernel, &mut buffer[..], RecvFlags::DONTWAIT)?;
 
-        // A connection that has just ended is unknown to the kernel.
-        parse(&buffer[..length]).map_err(|error| stream.peer_addr().err().unwrap_or(error))
+        parse(&buffer[..length])
     }
 
     fn request(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
@@ -147,6 +164,8 @@ mod linux {
         let [retransmits, probes] = field(info, RETRANSMITS_AND_PROBES_AT)?;
         let sent_ago_ms = u32::from_ne_bytes(field(info, LAST_DATA_SENT_AT)?);
         let acknowledged_ago_ms = u32::from_ne_bytes(field(info, LAST_ACK_RECEIVED_AT)?);
+        let micros =
+            |at| field(info, at).map(|bytes| Duration::from_micros(u32::from_ne_bytes(bytes).into()));
 
         Ok(Acknowledgements {
             is_sending: u32::from_ne_bytes(field(answer, SEND_QUEUE_AT)?) > 0,
@@ -156,6 +175,10 @@ mod linux {
             segments: Segments {
                 sent: u32::from_ne_bytes(field(info, DATA_SEGMENTS_SENT_AT)?),
                 repeated: u32::from_ne_bytes(field(info, TOTAL_RETRANSMISSIONS_AT)?),
+            },
+            round_trips: RoundTrips {
+                shortest: micros(MIN_RTT_AT)?,
+                smoothed: micros(RTT_AT)?,
             },
         })
     }

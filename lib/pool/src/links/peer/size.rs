@@ -27,13 +27,13 @@ impl Peer {
         }
 
         while let Some(address) = self.next_first_dial(now).or_else(|| self.next_further_dial(now)) {
-            if let Some(dials) = self.addresses.get_mut(&address) {
-                dials.on_dial_begun(now);
-            }
+            let Some(dials) = self.addresses.get_mut(&address) else {
+                break;
+            };
             actions.push(Action::Dial(Dial {
                 cluster: self.id.clone(),
                 address,
-                transport: self.settings.transport,
+                transport: dials.begin_dial(now),
                 is_for_datagrams: false,
             }));
         }

@@ -41,6 +41,7 @@ pub(super) struct ModelTunnel {
     pub(super) status: TunnelStatus,
     pub(super) sample: Sample,
     pub(super) pings: usize,
+    pub(super) is_held: bool,
     unanswered: Vec<Ping>,
 }
 
@@ -299,6 +300,7 @@ impl Harness {
                 status,
                 sample,
                 pings: 0,
+                is_held: false,
                 unanswered: Vec::new(),
             },
         );
@@ -338,6 +340,7 @@ impl Harness {
         for verdict in self.monitor.tick(sample, now.into()) {
             let tunnel = self.tunnel(verdict.tunnel);
             tunnel.status.health = verdict.health;
+            tunnel.is_held = verdict.is_held;
             if verdict.sends_ping {
                 tunnel.pings += 1;
                 tunnel.sample.awaits_answer = false;

@@ -92,6 +92,42 @@ fn a_gap_stalls_no_tunnel_with_idle_flows() {
 }
 
 #[test]
+fn calls_in_a_gap_wait_outside_the_kernel() {
+    let mut harness = with_idle_flows(1, 40);
+    let with_flows = harness.preferred();
+    let held = |harness: &Harness| harness.open.values().filter(|tunnel| tunnel.is_held).count();
+    assert_eq!(held(&harness), 0);
+
+    harness.cut();
+    harness.run_for(3_000);
+    for tunnel in &with_flows {
+        harness.ask(*tunnel);
+    }
+    assert_eq!(harness.pings_in(20_000), [].into());
+    assert_eq!(held(&harness), 16);
+
+    // Only a new dial gets through.
+    harness.replicas = Some(1);
+    harness.run_for(20);
+    assert_eq!(held(&harness), 0);
+}
+
+#[test]
+fn a_hold_ends_if_only_probes_and_dials_are_lost() {
+    let mut harness = with_idle_flows(1, 40);
+    let with_flows = harness.preferred();
+    harness.cut();
+    harness.answering.extend(&with_flows);
+    harness.run_for(3_000);
+    assert!(harness.tunnel(with_flows[1]).is_held);
+
+    harness.tunnel(with_flows[0]).sample.has_keepalive_answer = true;
+    harness.run_for(200);
+
+    assert!(harness.open.values().all(|tunnel| !tunnel.is_held));
+}
+
+#[test]
 fn the_first_call_finds_a_dead_link_in_half_a_second() {
     for (replicas, rtt_ms) in [(1, 40), (1, 100), (2, 40), (3, 100)] {
         for phase in (0..1_000).step_by(70) {

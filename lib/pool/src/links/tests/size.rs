@@ -154,3 +154,58 @@ fn a_closed_address_is_dialled_rarely_while_the_link_works() {
     harness.close(9);
     assert!(dials_in(&mut harness, 10) >= 4);
 }
+
+#[test]
+fn a_dead_cluster_is_dialled_rarely_over_quic() {
+    // (transport, dials in five minutes: with QUIC, and over TCP alone)
+    let table = [
+        (TransportChoice::Auto, 19..=20, 130..=600),
+        (TransportChoice::Quic, 19..=20, 0..=0),
+    ];
+
+    for (transport, with_quic, without) in table {
+        let settings = LinkSettings {
+            transport,
+            ..LinkSettings::default()
+        };
+        let mut harness = Harness::with(settings, &[GATEWAY], Cadence::Usual);
+        let dials_in = |harness: &mut Harness, seconds| {
+            let mut dials = Vec::new();
+            for _ in 0..seconds {
+                dials.extend(harness.dialling.iter().map(|dial| dial.transport));
+                harness.fail_dials();
+                harness.run_for(1_000);
+            }
+            dials
+        };
+
+        dials_in(&mut harness, 90);
+        let dials = dials_in(&mut harness, 300);
+
+        let over_tcp = dials.iter().filter(|one| **one == TransportChoice::H2).count();
+        assert!(without.contains(&over_tcp), "{transport:?}: {over_tcp}");
+        assert!(
+            with_quic.contains(&(dials.len() - over_tcp)),
+            "{transport:?}: {dials:?}"
+        );
+
+        harness.inbound(9);
+        assert_eq!(dials_in(&mut harness, 4).last(), Some(&transport));
+    }
+}
+
+#[test]
+fn a_replaced_tunnel_starts_no_further_search() {
+    let mut harness = serving(1, 5);
+    harness.usage.flows = 1;
+    harness.run_for(5_000);
+    harness.seen();
+
+    let tunnels = harness.tunnels();
+    for tunnel in &tunnels {
+        harness.tunnel(*tunnel).status.is_outdated = true;
+    }
+    harness.run_for(5_000);
+
+    assert_eq!(harness.dials(), tunnels.len());
+}

@@ -62,6 +62,7 @@ mod tests {
         (0..300).find(|second| {
             let seen = Acknowledgements {
                 segments: Default::default(),
+                round_trips: Default::default(),
                 is_sending: true,
                 is_overdue,
                 age: Duration::from_secs(age(*second)),
