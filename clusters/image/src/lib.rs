@@ -8,5 +8,5 @@ mod oci;
 mod product;
 
 pub use archive::{beside, pack};
-pub use oci::{Architecture, Image, Layer, write};
+pub use oci::{Architecture, GLIBC_TUNABLES, Image, Layer, write};
 pub use product::{program_layer, runtime_layer};

@@ -13,6 +13,10 @@ use serde_json::{Value, json};
 
 use crate::archive::{SAME_BYTES, beside, output};
 
+/// The value of this variable in the image. glibc would copy large buffers with `rep movsb`, which is slow for unaligned data on
+/// AMD's Zen 3.
+pub const GLIBC_TUNABLES: &str = "glibc.cpu.x86_rep_movsb_threshold=1000000";
+
 /// Number of bytes per read.
 const CHUNK: usize = 1 << 20;
 
@@ -96,7 +100,7 @@ impl<'a> Image<'a> {
             "architecture": if self.architecture == Architecture::Arm64 { "arm64" } else { "amd64" },
             "os": "linux",
             "config": {
-                "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
+                "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", format!("GLIBC_TUNABLES={GLIBC_TUNABLES}")],
                 "Entrypoint": self.entrypoint,
                 "User": self.user.clone().unwrap_or_default(),
             },

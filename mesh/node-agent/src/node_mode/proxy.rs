@@ -29,6 +29,9 @@ use crate::namespace::within;
 /// A proxy with more memory is replaced. A limit on the container would end all proxies of the node at once.
 const MEMORY_MAX_MIB: u64 = 512;
 
+/// A proxy gets these variables of the agent, and no others.
+const INHERITED_VARIABLES: [&str; 3] = [FILTER_VARIABLE, FORMAT_VARIABLE, "GLIBC_TUNABLES"];
+
 /// Most plain connections in one check. The next check continues with the rest.
 const CHECKED_MAX: usize = 1_000;
 
@@ -70,13 +73,13 @@ impl Proxy {
         listeners.send_to(&control).await?;
 
         let ips: Vec<String> = pod.ips.iter().map(ToString::to_string).collect();
-        let logging = [FILTER_VARIABLE, FORMAT_VARIABLE].map(|name| Some((name, std::env::var_os(name)?)));
+        let inherited = INHERITED_VARIABLES.map(|name| Some((name, std::env::var_os(name)?)));
         let mut command = Command::new(std::env::current_exe()?);
         command
             .arg("node-proxy")
             .arg(folder.files())
             .env_clear()
-            .envs(logging.into_iter().flatten())
+            .envs(inherited.into_iter().flatten())
             .env(SETTINGS_VARIABLE, fs::read_to_string(SETTINGS)?)
             .env(PROBES_VARIABLE, &pod.probes)
             .env("TOMBOLO_POD_NAME", &pod.name)
