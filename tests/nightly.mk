@@ -38,7 +38,7 @@ GROUP.dependencies := licences vet-large macos bench-smoke
 GROUP.search := sweep properties search
 GROUP.failover := timing stories verdicts-seeds-0 verdicts-seeds-100 goodput-seeds real-verdicts kept-connections drains spot-nodes shared-network
 GROUP.standby := standby-drain standby-loss standby-price databases
-GROUP.links := $(NETWORK_SEED_PARTS) crowd capacity liveness soak gateways
+GROUP.links := $(NETWORK_SEED_PARTS) crowd capacity liveness soak gateways old-kernel
 GROUP.control-plane := discovery-seeds-0 discovery-seeds-50 authorities kubernetes conformance flat scale cilium outage recovery production
 GROUP.mesh := transparency egress-seeds istio mesh-conformance sidecars applications access egress flagger integrations
 GROUP.node-mode := node-agent node-mode $(addprefix node-mode-,failures clusters servers conformance installation)
@@ -155,6 +155,24 @@ capacity: build release ## One sidecar, and one ingress gateway, each hold 10,00
 .PHONY: liveness
 liveness: build release ## Calls leave a vanished cluster within a second and avoid a sick replica, and a link with loss stays up; needs root
 	$(RELEASED) $(NETWORK_TEST) vanishing vanishing-kept sick-replica lossy
+
+.PHONY: old-kernel
+old-kernel: build release $(CACHE)/old-kernel ## In QEMU with Debian's kernel: a drill, the capture rules, refusals, and a proxy of node mode
+	@for program in qemu-system-x86_64 busybox apparmor_parser; do command -v $$program >/dev/null || { $(SUDO) apt-get update -qq; \
+	    $(SUDO) apt-get install -y -qq --no-install-recommends qemu-system-x86 busybox-static apparmor; }; done
+	OLD_KERNEL=$(CACHE)/old-kernel tests/run-part system --test redirection
+	OLD_KERNEL=$(CACHE)/old-kernel $(RELEASED) $(OWN_TESTS) --test old-kernel
+
+# The package is unpacked, not installed.
+$(CACHE)/old-kernel:
+	$(SUDO) apt-get update -qq
+	$(SUDO) apt-get install -y -qq kmod
+	rm -rf $@.new
+	mkdir -p $@.new
+	cd $@.new && apt-get download $$(apt-cache depends linux-image-amd64 | awk '/Depends: linux-image/ { print $$2 }')
+	dpkg-deb --extract $@.new/*.deb $@.new
+	depmod --basedir $@.new $$(ls $@.new/lib/modules)
+	mv $@.new $@
 
 .PHONY: soak
 soak: build release ## 18 minutes of churn: memory, file descriptors and disk stay flat

@@ -22,12 +22,12 @@ pub(crate) use self::floor::echo;
 use self::load::{Load, LoadResult};
 use self::names::{Names, Question};
 use self::servers::{Kind, Server};
-use crate::agent;
 use crate::bed::{Bed, Effort};
 use crate::curve::Curve;
 use crate::row::{Goal, Peer, Row};
 use crate::samples::in_turns;
 use crate::tools::Tool;
+use tombolo_lab::simulated_agent;
 
 /// Other programs that are needed.
 pub(crate) const TOOLS: &[Tool] = &[
@@ -125,7 +125,12 @@ impl Site {
         let folder = bed.folder(&format!("dns-{}", names.count))?;
         fs::write(folder.join("zone"), names.zone_file())?;
         let (snapshots, newest) = watch::channel(Some(Arc::new(names.snapshot()?)));
-        runtime.block_on(agent::serve(&folder.join(AGENT_SOCKET), newest, None))?;
+        runtime.block_on(simulated_agent::serve(
+            &folder.join(AGENT_SOCKET),
+            newest,
+            None,
+            Arc::default(),
+        ))?;
         let questions = names.questions(false);
         let start = |kind: &Kind| kind.start(bed, &folder, &questions);
         Ok(Site {

@@ -7,7 +7,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod admin;
-mod agent;
 mod baseline;
 mod bed;
 mod broker;
@@ -26,7 +25,6 @@ mod row;
 mod samples;
 mod scale;
 mod services;
-mod signer;
 mod size;
 mod start;
 mod tools;

@@ -22,11 +22,11 @@ use tombolo_clusterset::{ClusterId, Snapshot};
 use self::fleet::Learned;
 use self::pods::Pods;
 use crate::admin::get;
-use crate::agent;
 use crate::bed::{Bed, Effort, SERVER_CORE};
 use crate::process::{Process, pinned};
 use crate::row::{Goal, Row};
-use crate::signer::Signer;
+use tombolo_lab::signer::Signer;
+use tombolo_lab::simulated_agent;
 
 /// Services of the cluster, and how many of them one sidecar calls.
 const SERVICES: u32 = 1_000;
@@ -66,7 +66,7 @@ async fn measure(bed: &Bed, sidecars: u32) -> Result<Vec<Row>> {
     for number in 1..=2 {
         let folder = bed.folder("mesh")?;
         let socket = folder.join("mesh.sock");
-        agent::serve(&socket, newest.clone(), Some(Arc::clone(&signer))).await?;
+        simulated_agent::serve(&socket, newest.clone(), Some(Arc::clone(&signer)), Arc::default()).await?;
         let listen = SocketAddr::from(([127, 71, 0, number], 7450));
         servers.push(start(bed, &folder, listen)?);
         addresses.push(listen);

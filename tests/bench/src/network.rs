@@ -30,6 +30,9 @@ struct Case {
     load: Load,
     link: Link,
     gateways: Gateways,
+    way: Way,
+    /// Whether the nodes have loaded `tcp_bbr`. HAProxy keeps CUBIC.
+    has_bbr: bool,
 }
 
 const REPLICAS: Gateways = Gateways {
@@ -37,44 +40,58 @@ const REPLICAS: Gateways = Gateways {
     ..Gateways::DEFAULT
 };
 
-const CASES: [Case; 5] = [
+const LOSSY: Case = Case {
+    figure: "calls a second, 64 clients, 80 ms, 1 % loss",
+    unit: "",
+    load: Load::Calls,
+    link: Link::clean(80).with_loss(0.01),
+    gateways: Gateways::DEFAULT,
+    way: Way::Gateways,
+    has_bbr: false,
+};
+
+const DOWNLOAD: Case = Case {
+    figure: "one download, 150 ms, two replicas",
+    unit: "Mbit/s",
+    load: Load::Download,
+    link: Link::clean(150),
+    gateways: REPLICAS,
+    ..LOSSY
+};
+
+const CASES: [Case; 7] = [
     Case {
         figure: "calls a second, 64 clients, 30 ms, 0.1 % loss",
-        unit: "",
-        load: Load::Calls,
         link: Link::clean(30).with_loss(0.001),
-        gateways: Gateways::DEFAULT,
+        ..LOSSY
+    },
+    LOSSY,
+    Case {
+        figure: "the same on nodes with BBR",
+        has_bbr: true,
+        ..LOSSY
     },
     Case {
-        figure: "calls a second, 64 clients, 80 ms, 1 % loss",
-        unit: "",
-        load: Load::Calls,
-        link: Link::clean(80).with_loss(0.01),
-        gateways: Gateways::DEFAULT,
+        figure: "the same on nodes with BBR, with two sidecars",
+        way: Way::Sidecars,
+        has_bbr: true,
+        ..LOSSY
     },
-    Case {
-        figure: "one download, 150 ms, two replicas",
-        unit: "Mbit/s",
-        load: Load::Download,
-        link: Link::clean(150),
-        gateways: REPLICAS,
-    },
+    DOWNLOAD,
     Case {
         figure: "QUIC: one download, 150 ms, two replicas",
-        unit: "Mbit/s",
-        load: Load::Download,
-        link: Link::clean(150),
         gateways: Gateways {
             transport: "quic",
             ..REPLICAS
         },
+        ..DOWNLOAD
     },
     Case {
         figure: "small calls beside 16 downloads, 80 ms, 100 Mbit/s: 1 / their time",
         unit: "1/s",
         load: Load::CallsBesideDownloads,
         link: Link::clean(80).with_rate(100, 50),
-        gateways: Gateways::DEFAULT,
+        ..LOSSY
     },
 ];
 
@@ -107,15 +124,12 @@ pub(crate) async fn measure(mut lab: Lab, rounds: usize, time: Duration) -> Resu
         let mut taken = Vec::new();
         // Each round has new gateways, which have not dialled further tunnels yet.
         for _ in 0..rounds {
-            pair::start(
-                &mut lab,
-                case.gateways.clusterset(),
-                Link::clean(case.link.rtt_ms),
-            )
-            .await?;
+            let mut clusterset = case.gateways.clusterset();
+            clusterset.kernel.has_bbr = case.has_bbr;
+            pair::start(&mut lab, clusterset, Link::clean(case.link.rtt_ms)).await?;
             pair::until_served(haproxy::ADDRESS).await?;
 
-            let address = Way::Gateways.address(&lab).await?;
+            let address = case.way.address(&lab).await?;
             let ours = speed::measure(&lab, address, case.link, case.load, time).await?;
             lab.stop().await?;
 

@@ -25,11 +25,13 @@ const TICKS_PER_SECOND: f64 = 100.0;
 const LOG_TAIL_LINES: usize = 20;
 
 /// A command for `program` on the cores of `list` (`0`, `0,1`). The program is killed when the thread that started it
-/// ends.
+/// ends. Every program gets the settings of glibc that Tombolo's image has.
 pub(crate) fn pinned(list: impl ToString, program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "taskset", "-c", &list.to_string()]);
-    command.arg(program);
+    command
+        .arg(program)
+        .env("GLIBC_TUNABLES", tombolo_image::GLIBC_TUNABLES);
     command
 }
 

@@ -29,6 +29,8 @@ pub(crate) enum Load {
     Large,
     /// HTTP/1.1 requests through two sidecars and the gateways of two clusters
     Clusters,
+    /// HTTP/1.1 requests through two gateways that balance them
+    Balancing,
     /// gRPC calls through one sidecar
     Grpc,
     /// HTTP/1.1 requests with TLS through the edge
@@ -47,6 +49,7 @@ pub(crate) fn profile(bed: &Bed, wanted: Load) -> Result<()> {
         Load::Http => clusterset.sidecar(bed, "backend")?,
         Load::Mtls | Load::Large => clusterset.sidecars(bed)?,
         Load::Clusters => clusterset.sidecars_in_two_clusters(bed)?,
+        Load::Balancing => clusterset.gateways_for_requests(bed, &runtime)?,
         Load::Grpc => clusterset.sidecar(bed, "grpc")?,
         Load::Edge | Load::EdgeHttp2 => site.edge(bed, &clusterset)?,
     };
@@ -69,7 +72,7 @@ pub(crate) fn profile(bed: &Bed, wanted: Load) -> Result<()> {
         Load::Large => runtime
             .block_on(load::large_calls(entry, DOWNLOADERS, turn))
             .map(drop),
-        Load::Http | Load::Mtls | Load::Clusters => {
+        Load::Http | Load::Mtls | Load::Clusters | Load::Balancing => {
             runtime.block_on(load::calls(entry, CLIENTS, turn)).map(drop)
         }
         Load::Grpc => runtime.block_on(grpc::calls(entry, CLIENTS, turn)).map(drop),

@@ -24,7 +24,7 @@ use tombolo_wire::version::PROTOCOL_VERSION;
 use tonic::transport::Endpoint;
 
 use super::pods::cluster_ip;
-use crate::signer::Signer;
+use tombolo_lab::signer::Signer;
 
 /// Sidecars on one node, which share an address at the server.
 const PODS_PER_NODE: u32 = 100;

@@ -14,7 +14,7 @@ use tombolo_clusterset::{
 };
 
 use super::CALLS;
-use crate::signer::Signer;
+use tombolo_lab::signer::Signer;
 
 /// Most endpoints of one slice that Kubernetes writes.
 const SLICE: usize = 100;

@@ -15,7 +15,7 @@ use super::pods::MEASURED;
 use crate::admin::get;
 use crate::bed::{Bed, SERVER_CORE};
 use crate::process::{Process, pinned};
-use crate::signer::Signer;
+use tombolo_lab::signer::Signer;
 
 /// Gives the sidecar the folders of a pod, in a mount namespace of its own.
 const IN_POD: &str = "mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /var/lib \\

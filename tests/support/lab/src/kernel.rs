@@ -1,20 +1,18 @@
 //! Makes this machine's kernel look like that of a user's node. `preload.c` does it inside each process.
 
 use std::fs;
-use std::path::Path;
 
 use anyhow::{Result, ensure};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
-/// Linux got this setting together with `TCP_RTO_MAX_MS`.
-const RTO_MAX: &str = "/proc/sys/net/ipv4/tcp_rto_max_ms";
+const CONGESTION_CONTROLS: &str = "/proc/sys/net/ipv4/tcp_available_congestion_control";
 
-/// What the kernel offers to the processes of a clusterset. TCP always begins with CUBIC.
+/// What the kernel offers to the processes of a clusterset. TCP always begins with CUBIC, and has no `TCP_RTO_MAX_MS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kernel {
-    /// Whether a process can set `TCP_RTO_MAX_MS` and choose BBR.
-    pub is_recent: bool,
+    /// Whether a process can choose BBR.
+    pub has_bbr: bool,
     /// Whether transparent huge pages are `always` on.
     pub has_huge_pages: bool,
 }
@@ -22,15 +20,15 @@ pub struct Kernel {
 impl Kernel {
     /// Linux 5.15 to 6.12, as AKS and Debian configure it.
     pub const COMMON: Self = Self {
-        is_recent: false,
+        has_bbr: false,
         has_huge_pages: true,
     };
 
     /// Fails if this machine cannot imitate the kernel.
     pub(crate) fn probe(self) -> Result<()> {
         ensure!(
-            !self.is_recent || Path::new(RTO_MAX).exists(),
-            "this test needs TCP_RTO_MAX_MS, which Linux has since 6.15"
+            !self.has_bbr || fs::read_to_string(CONGESTION_CONTROLS).is_ok_and(|names| names.contains("bbr")),
+            "this test needs BBR; run `modprobe tcp_bbr`"
         );
         ensure!(
             !self.has_huge_pages
@@ -42,8 +40,9 @@ impl Kernel {
 
     /// The variables that `preload.c` looks for.
     pub(crate) fn variables(self) -> impl Iterator<Item = &'static str> {
-        let old = (!self.is_recent).then_some("LAB_OLD_KERNEL");
-        old.into_iter()
-            .chain(self.has_huge_pages.then_some("LAB_HUGE_PAGES"))
+        let no_bbr = (!self.has_bbr).then_some("LAB_NO_BBR");
+        let huge_pages = self.has_huge_pages.then_some("LAB_HUGE_PAGES");
+
+        no_bbr.into_iter().chain(huge_pages)
     }
 }

@@ -32,6 +32,8 @@ pub mod manifests;
 pub mod pair;
 pub mod sandbox;
 pub mod server;
+pub mod signer;
+pub mod simulated_agent;
 pub mod wait;
 pub mod wide_area;
 

@@ -1,7 +1,8 @@
-/* Changes what the kernel does for a process. These variables control it:
+/* Changes what the kernel does for a process. It always refuses TCP_RTO_MAX_MS, which came with Linux 6.15.
+ * These variables control the rest:
  *
  * LAB_DISK        names a file that begins with "H" while the disk hangs, and with "F" while it is full.
- * LAB_OLD_KERNEL  refuses TCP_RTO_MAX_MS, which came with Linux 6.15, and BBR, which most nodes do not load.
+ * LAB_NO_BBR      refuses BBR, which most nodes do not load.
  * LAB_HUGE_PAGES  gives the heap transparent huge pages, as the setting `always` does. */
 
 #include <errno.h>
@@ -47,10 +48,10 @@ int fsync(int file) { return sync_or_fail(SYS_fsync, file); }
 int fdatasync(int file) { return sync_or_fail(SYS_fdatasync, file); }
 
 int setsockopt(int socket, int level, int option, const void *value, socklen_t length) {
-    if (level == IPPROTO_TCP && getenv("LAB_OLD_KERNEL")) {
+    if (level == IPPROTO_TCP) {
         int is_bbr = option == TCP_CONGESTION && length >= 3 && memcmp(value, "bbr", 3) == 0;
 
-        if (is_bbr || option == RTO_MAX_OPTION) {
+        if ((is_bbr && getenv("LAB_NO_BBR")) || option == RTO_MAX_OPTION) {
             errno = is_bbr ? ENOENT : ENOPROTOOPT;
             return -1;
         }

@@ -14,14 +14,17 @@ use tombolo_trust::{
 
 /// The root and the intermediate certificate of a cluster.
 #[derive(Debug)]
-pub(crate) struct Signer {
+pub struct Signer {
     root: CertificateDer<'static>,
     intermediate: Intermediate,
 }
 
 impl Signer {
     /// Creates a root for a new clusterset with the cluster `id`.
-    pub(crate) fn new(id: &ClusterId) -> Result<Signer> {
+    ///
+    /// # Errors
+    /// If a key cannot be made.
+    pub fn new(id: &ClusterId) -> Result<Signer> {
         let now = SystemTime::now();
         let root = Root::create("bench", Serial::from_random([1; 16]), now)?;
         let (key, csr) = new_key_and_csr()?;
@@ -32,15 +35,21 @@ impl Signer {
         })
     }
 
-    pub(crate) fn root(&self) -> &CertificateDer<'static> {
+    /// The root certificate.
+    #[must_use]
+    pub fn root(&self) -> &CertificateDer<'static> {
         &self.root
     }
 
-    pub(crate) fn trust_domain(&self) -> &TrustDomain {
+    /// The trust domain of the clusterset.
+    #[must_use]
+    pub fn trust_domain(&self) -> &TrustDomain {
         self.intermediate.trust_domain()
     }
 
-    pub(crate) fn cluster(&self) -> &ClusterId {
+    /// The cluster.
+    #[must_use]
+    pub fn cluster(&self) -> &ClusterId {
         self.intermediate.cluster()
     }
 
@@ -57,7 +66,10 @@ impl Signer {
     }
 
     /// The certificate of `subject`, and what it trusts.
-    pub(crate) fn identity(&self, subject: &str) -> Result<(Arc<CertStore>, Arc<TrustStore>)> {
+    ///
+    /// # Errors
+    /// If `subject` is not valid.
+    pub fn identity(&self, subject: &str) -> Result<(Arc<CertStore>, Arc<TrustStore>)> {
         let (key, csr) = new_key_and_csr()?;
         let identity = Identity::new(self.sign(subject, &csr)?, &key)?;
         let roots = vec![self.root.clone()];
