@@ -303,5 +303,5 @@ async fn connect_h2(
 
     let reversible = inner.own.reversible;
     let carrier = H2Carrier::client(tls.into(), address, &inner.limits, reversible, &inner.tasks).await?;
-    Ok((chain, Carrier::H2(carrier)))
+    Ok((chain, Carrier::H2(Box::new(carrier))))
 }

@@ -276,7 +276,7 @@ pub(super) async fn accept_h2(inner: Arc<Inner>, listener: Listener) {
                 let tls = acceptor.accept(ReadAhead::new(stream)).await?;
                 let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
                 let carrier = H2Carrier::server(tls.into(), remote, &inner.limits, &inner.tasks).await?;
-                Ok((chain, Carrier::H2(carrier)))
+                Ok((chain, Carrier::H2(Box::new(carrier))))
             };
             let named = |id: &ClusterId| drop(cluster.set(id.clone()));
 

@@ -31,7 +31,7 @@ pub(crate) enum Carrier {
         socket: Arc<QuicSocket>,
         turns: Turns,
     },
-    H2(H2Carrier),
+    H2(Box<H2Carrier>),
 }
 
 /// What the transport has seen so far.
