@@ -301,7 +301,8 @@ async fn let_others_run() {
 /// The hellos of many accepted connections can arrive together, so these take turns too.
 async fn wait_for_turn(stream: &mut Stream, turn: &Mutex<()>) -> io::Result<()> {
     if let Stream::Tcp(tcp) = stream {
-        tcp.readable().await?;
+        // `readable` may resolve without bytes.
+        tcp.peek(&mut [0]).await?;
     }
 
     let _turn = turn.lock().await;
