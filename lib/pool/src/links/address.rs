@@ -24,7 +24,7 @@ const FAILURES_BEFORE_WARNING: u32 = DIALS_MAX as u32 + 2;
 const FAILURES_BEFORE_RARE: u32 = 30;
 const RARE_REDIAL_EVERY: Duration = Duration::from_secs(30);
 
-/// A dial without an answer costs about 20 kB over QUIC, and a fiftieth of that over TCP.
+/// A dial without an answer repeats whole packets over QUIC, and only a SYN over TCP.
 const RARE_QUIC_EVERY: Duration = TRANSPORT_RETRY_PAUSES.1;
 
 #[derive(Debug)]

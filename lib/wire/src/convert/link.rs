@@ -25,7 +25,7 @@ pub struct LinkReport {
     pub peer: String,
     /// Whether the peer opened the current tunnel.
     pub reversed: bool,
-    /// The reason if the link is not Up; empty otherwise.
+    /// The reason if the link is not Up, or is Up with a fault; empty otherwise.
     pub reason: String,
     /// Where sidecars on this machine can open flows to the cluster. None if the gateway accepts no tunnels.
     pub relay: Option<std::net::SocketAddr>,
@@ -38,9 +38,9 @@ pub struct LinkReport {
 /// What a link carries. Rates are averages over ten seconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkLoad {
-    /// The open tunnels of both directions.
+    /// The open tunnels of both directions that are not silent.
     pub tunnels: u64,
-    /// Their flows.
+    /// The flows of all open tunnels.
     pub flows: u64,
     /// Payload to the other cluster.
     pub sent_bytes_per_second: u64,
