@@ -71,7 +71,7 @@ check-python: $(ORACLE_PYTHON)
 
 # `go vet` compiles all dependencies. Those of these modules take minutes each, so `make vet-large` has them.
 LARGE_GO_MODULES := tests/bench/coredns/ tests/conformance/gateway-api/ tests/conformance/suite/ tests/e2e/servers/ \
-    tests/conformance/istio/generator/ tests/kubernetes/go/newest/
+    tests/conformance/istio/generator/ tests/kubernetes/go/newest/ tests/kubernetes/go/reconciler/
 vet = for module in $(1); do CGO_ENABLED=0 go -C $$module vet -trimpath -gcflags=all=-dwarf=false .; done
 
 .PHONY: check-go

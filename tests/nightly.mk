@@ -37,7 +37,7 @@ GROUPS := dependencies search failover standby links control-plane mesh node-mod
 GROUP.dependencies := licences vet-large macos bench-smoke
 GROUP.search := sweep properties search
 GROUP.failover := timing stories verdicts-seeds-0 verdicts-seeds-100 goodput-seeds real-verdicts kept-connections drains spot-nodes shared-network
-GROUP.standby := standby-drain standby-loss standby-price databases
+GROUP.standby := standby-drain standby-gitops standby-loss standby-price databases
 GROUP.links := $(NETWORK_SEED_PARTS) crowd capacity liveness soak gateways old-kernel
 GROUP.control-plane := discovery-seeds-0 discovery-seeds-50 authorities kubernetes conformance flat scale cilium outage recovery production
 GROUP.mesh := transparency egress-seeds istio mesh-conformance sidecars applications access egress flagger integrations
@@ -220,7 +220,7 @@ $(OAUTH2_PROXY):
 # These parts only run their tests, with the release program in real clusters. They need root.
 IN_CLUSTERS := walkthrough gateways mesh-conformance edge-conformance edge edge-scale applications node-mode node-mode-failures \
     node-mode-clusters node-mode-installation node-mode-servers node-mode-conformance node-agent outage drains spot-nodes \
-    real-verdicts kept-connections policies balancers own-dns recovery production rollouts shared-network standby-drain standby-loss standby-price
+    real-verdicts kept-connections policies balancers own-dns recovery production rollouts shared-network standby-drain standby-gitops standby-loss standby-price
 
 .PHONY: $(IN_CLUSTERS)
 $(IN_CLUSTERS): programs release
@@ -254,7 +254,7 @@ rollouts: ## Ten rollouts of Tombolo fail no request
 shared-network: ## Sidecars in three clusters of one network connect directly, and fail over in a drill, a loss and a drain
 
 .PHONY: standby
-standby: standby-drain standby-loss standby-price ## Pods and public traffic follow drains, losses and prices, in real clusters
+standby: standby-drain standby-gitops standby-loss standby-price ## Pods and public traffic follow drains, losses and prices, in real clusters
 
 .PHONY: kubernetes
 kubernetes: programs ## The test bed itself, and Tombolo on the oldest Kubernetes that is supported; needs root

@@ -23,6 +23,8 @@ pub struct ExportView {
     pub validity: BTreeMap<ServiceKey, ExportValidity>,
     /// What the platform has measured for the workloads that it scales.
     pub capacities: BTreeMap<ServiceKey, Capacity>,
+    /// Whether the platform has set `capacities`. Until then, they are those that an earlier agent has published.
+    pub are_capacities_measured: bool,
 }
 
 /// The inputs of the exports.

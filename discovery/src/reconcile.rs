@@ -230,6 +230,7 @@ impl Reconciler {
     }
 
     fn refresh_exports(&mut self, keys: &BTreeSet<ServiceKey>, now_unix_ms: u64, rng: &mut impl Rng) {
+        self.keep_published_capacities(keys);
         let Some(manifests) = &self.manifests else {
             return;
         };

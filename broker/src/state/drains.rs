@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tombolo_clusterset::drain::{
-    Drain, End, Exporters, Outlook, Preparation, Requirement, Rules, Schedule, outlook,
+    Drain, End, Exporters, Outlook, Preparation, PublicCalls, Requirement, Rules, Schedule, outlook,
 };
 use tombolo_clusterset::evidence::{StepTally, Tally};
 use tombolo_clusterset::steering::Closing;
@@ -29,9 +29,11 @@ impl State {
         let ends_ms = drain.step_ends_ms();
         let times = [ends_ms, ends_ms.saturating_add(LEASE_GRACE_MS)];
         let of_pods = drain.awaits_pods().then(|| drain.preparation_ends_ms());
+        let of_public_calls = drain.awaits_public_calls(self.clock_ms).then(|| drain.public_wait_ends_ms());
         times
             .into_iter()
             .chain(of_pods)
+            .chain(of_public_calls)
             .find(|time| *time > self.clock_ms)
     }
 
@@ -64,6 +66,22 @@ impl State {
         requirements.collect()
     }
 
+    /// The Gateways of `cluster` that a serving cluster has too. Only their health paths fail in a drain.
+    fn shared_gateways(&self, cluster: &ClusterId) -> Vec<PublicCalls> {
+        let views = || self.members.values().map(|member| &member.view);
+        let is_shared = |gateway: &&ServiceKey| {
+            views().any(|view| {
+                view.id != *cluster
+                    && view.lease != Lease::Lost
+                    && !view.steering.is_drained()
+                    && view.ingresses.contains(gateway)
+            })
+        };
+
+        let own = views().filter(|view| view.id == *cluster).flat_map(|view| &view.ingresses);
+        own.filter(is_shared).cloned().map(PublicCalls::new).collect()
+    }
+
     fn has_lost_lease(&self, cluster: &ClusterId) -> bool {
         let member = self.members.get(cluster);
         member.is_none_or(|member| member.view.lease == Lease::Lost)
@@ -83,7 +101,8 @@ impl State {
             let reason = format!("the receiving cluster {lost} is lost");
             return (late_ms >= LEASE_GRACE_MS).then_some(Err(reason));
         }
-        if drain.awaits_pods() || drain.overdue(self.clock_ms).any(|id| !self.has_lost_lease(id)) {
+        let lacks_reports = drain.overdue(self.clock_ms).any(|id| !self.has_lost_lease(id));
+        if lacks_reports || drain.awaits_pods() || drain.awaits_public_calls(self.clock_ms) {
             return None;
         }
         let outlooks = drain.lowers_share().then(|| self.outlooks(&drain.cluster));
@@ -119,8 +138,12 @@ impl Entry<'_> {
             staying: BTreeSet::new(),
             reported_ms: BTreeMap::new(),
             preparation: None,
+            public: Vec::new(),
             end: None,
         };
+        if drain.schedule.rules >= Rules::PublicCalls && drain.schedule.steps.last() == Some(&0) {
+            drain.public = self.state.shared_gateways(&cluster);
+        }
         if drain.lowers_share() {
             for (key, outlook) in self.state.outlooks(&cluster) {
                 drain.receivers.extend(outlook.receivers);

@@ -12,6 +12,7 @@
 //! | 8 | corrections of the replicated clock: `CorrectClock`. Drains that judge all answers, `CloseConnections`, drills of kind `service-down`. `SetBrokerAddress`, `Brokers::names` |
 //! | 9 | drains that judge the moved calls of each caller, and their latency |
 //! | 10 | `Export::capacity`, `Description::ingresses`, and drains that wait for pods |
+//! | 11 | drains that wait for public calls; `Capacity::deployer` |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -19,6 +20,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use tombolo_clusterset::capacity::Capacity;
 use tombolo_clusterset::drain::{Rules, compat};
 use tombolo_clusterset::{Drill, DrillKind};
 
@@ -62,8 +64,14 @@ const MOVED_CALLS: u32 = 9;
 /// Adds the ingress gateways of members, and the capacity of exports. Only a state with a capacity lets drains wait for pods.
 const CAPACITY: u32 = 10;
 
+/// Adds drains that wait for public calls.
+const PUBLIC_CALLS: u32 = 11;
+
+/// Adds the tool that also manages the replicas of an export.
+const DEPLOYERS: u32 = 11;
+
 /// The newest format that this build reads and writes.
-pub const FORMAT: u32 = CAPACITY;
+pub const FORMAT: u32 = PUBLIC_CALLS;
 
 /// The newest format that each broker reads, as last reported.
 #[derive(Debug, Default)]
@@ -99,7 +107,7 @@ fn of_command(command: &Command) -> u32 {
             CAPACITY
         }
         Command::OpenStream { .. } => STREAMS,
-        Command::Upsert { export, .. } if export.capacity.is_some() => CAPACITY,
+        Command::Upsert { export, .. } => export.capacity.map_or(FIRST, of_capacity),
         Command::OpenPublish { description, .. } => of_gateways(&description.network_gateways),
         Command::Join(join) => of_gateways(&join.description.network_gateways),
         Command::StartDrill { drill, .. } => of_drill(drill),
@@ -122,6 +130,14 @@ fn of_rules(rules: Rules) -> u32 {
         Rules::Failures => STEERING,
         Rules::AllAnswers => VERDICTS,
         Rules::MovedCalls => MOVED_CALLS,
+        Rules::PublicCalls => PUBLIC_CALLS,
+    }
+}
+
+fn of_capacity(capacity: Capacity) -> u32 {
+    match capacity.deployer {
+        Some(_) => DEPLOYERS,
+        None => CAPACITY,
     }
 }
 
@@ -170,10 +186,11 @@ pub fn format_of_state(state: &State) -> u32 {
         .members
         .values()
         .any(|member| member.view.steering.closing.is_some());
-    let has_capacity = state.all_exports().any(|stored| stored.export.capacity.is_some())
-        || state.drains.values().any(|drain| drain.preparation.is_some());
+    let capacities = state.all_exports().filter_map(|stored| stored.export.capacity);
+    let awaits_pods = state.drains.values().any(|drain| drain.preparation.is_some());
     members
-        .chain(has_capacity.then_some(CAPACITY))
+        .chain(capacities.map(of_capacity))
+        .chain(awaits_pods.then_some(CAPACITY))
         .chain(closes.then_some(VERDICTS))
         .chain(drains)
         .chain((!state.brokers.names.is_empty()).then_some(BROKER_NAMES))
@@ -187,6 +204,14 @@ pub fn format_of_state(state: &State) -> u32 {
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
 pub fn limit(command: &mut Command, format: u32) {
+    if format < DEPLOYERS {
+        remove_deployer(command);
+    }
+    if format < PUBLIC_CALLS
+        && let Command::StartDrain { schedule, .. } = command
+    {
+        schedule.rules = schedule.rules.min(Rules::MovedCalls);
+    }
     if format < CAPACITY {
         remove_capacity(command);
     }
@@ -232,6 +257,18 @@ pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<Outcome>> {
         }))
     };
     (of_commands(commands) > format).then(|| commands.iter().map(refused).collect())
+}
+
+fn remove_deployer(command: &mut Command) {
+    match command {
+        Command::InStream { command, .. } => remove_deployer(command),
+        Command::Upsert { export, .. } => {
+            if let Some(capacity) = &mut export.capacity {
+                capacity.deployer = None;
+            }
+        }
+        _ => {}
+    }
 }
 
 fn remove_capacity(command: &mut Command) {

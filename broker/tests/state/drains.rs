@@ -17,7 +17,7 @@ fn drain(name: &str, steps: &[u8], force: bool) -> Command {
             step_duration: Duration::from_millis(STEP_MS),
             error_budget: Share::of_steps(100).unwrap(),
             latency_budget: None,
-            rules: Rules::MovedCalls,
+            rules: Rules::PublicCalls,
         },
         force,
     }
@@ -222,7 +222,8 @@ fn a_group_with_an_older_broker_drains_by_the_older_rules() {
     for (readable, rules, written) in [
         (7, Rules::Failures, 6),
         (8, Rules::AllAnswers, 8),
-        (9, Rules::MovedCalls, 9),
+        (10, Rules::MovedCalls, 9),
+        (11, Rules::PublicCalls, 11),
     ] {
         let mut log = Log::busy();
         let mut start = drain("west", &[0], false);

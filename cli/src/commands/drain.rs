@@ -59,7 +59,7 @@ pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode
         step_duration: args.step_duration,
         error_budget: args.error_budget,
         latency_budget: args.latency_budget,
-        rules: Rules::MovedCalls,
+        rules: Rules::PublicCalls,
     };
     if args.dry_run {
         let preview = Preview::of(&watched, &schedule, args.force);
@@ -129,7 +129,7 @@ fn backwards(last: &Drain, accepted_percent: u8, args: args::Undrain) -> Result<
         step_duration: args.step_duration.unwrap_or(last.schedule.step_duration),
         error_budget: args.error_budget.unwrap_or(last.schedule.error_budget),
         latency_budget: args.latency_budget.or(last.schedule.latency_budget),
-        rules: Rules::MovedCalls,
+        rules: Rules::PublicCalls,
     })
 }
 
@@ -237,7 +237,7 @@ impl DrainTarget {
             let cut_off = stragglers::sidecars(&self.view.observed).await;
             remainder.unheard_sidecars = cut_off.into_iter().map(|sidecar| sidecar.name).collect();
 
-            has_succeeded = self.close_after.is_none() || remainder.is_empty();
+            has_succeeded = self.close_after.is_none() || (remainder.is_empty() && outcome.unjudged.is_empty());
             outcome.remainder = Some(remainder);
         }
 

@@ -168,8 +168,8 @@ async fn gather(target: &Target, clusters: &args::Clusters) -> Result<Status> {
     );
     let mut view = view?;
     view.query_listeners().await;
-    let (forced, sidecars, dns_servers) = tokio::join!(
-        forced_services(target, &groups, &view),
+    let (last_drains, sidecars, dns_servers) = tokio::join!(
+        last_drains(target, &groups, &view),
         stragglers::sidecars(&view.observed),
         stragglers::dns_servers(&view.observed)
     );
@@ -178,7 +178,7 @@ async fn gather(target: &Target, clusters: &args::Clusters) -> Result<Status> {
     external.extend(sidecars.into_iter().chain(dns_servers).map(as_finding));
 
     let mut status = Status::of(&view, &groups, rotation.as_ref(), processes);
-    status.drains = Drains::of(&view.records, &callers, &forced);
+    status.drains = Drains::of(&view.records, &callers, &last_drains);
     status.healthy &= !external.iter().any(Finding::is_problem);
     status.findings.extend(external);
     status.findings.sort_by_key(|finding| finding.severity);
@@ -216,14 +216,14 @@ pub(super) fn all_brokers(target: &Target, groups: &[v1::GroupStatusReply]) -> R
     Ok(connector)
 }
 
-/// The services that `drain --force` has left in each drained cluster. Without an answer, their calls show as unwanted.
-async fn forced_services(
-    target: &Target,
-    groups: &[v1::GroupStatusReply],
-    view: &View,
-) -> BTreeMap<ClusterId, BTreeSet<ServiceKey>> {
+/// The last drain of each cluster that is drained, or being drained. Without an answer, the calls that `--force` has left there show
+/// as unwanted.
+async fn last_drains(target: &Target, groups: &[v1::GroupStatusReply], view: &View) -> Vec<Drain> {
+    if groups.is_empty() {
+        return Vec::new();
+    }
     let members = view.records.members.values().map(|member| &member.view);
-    let drained = members.filter(|member| member.steering.is_drained() && !groups.is_empty());
+    let drained = members.filter(|member| member.steering.is_drained() || member.steering.step.is_some());
 
     let asked = drained.map(|member| async {
         let request = v1::DrainRequest {
@@ -234,8 +234,7 @@ async fn forced_services(
             client.drain_status(request).await.ok()?.into_inner().drain
         };
 
-        let drain = Drain::try_from(&timeout(QUERY_TIMEOUT, last).await.ok()??).ok()?;
-        Some((drain.cluster, drain.staying))
+        Drain::try_from(&timeout(QUERY_TIMEOUT, last).await.ok()??).ok()
     });
     join_all(asked).await.into_iter().flatten().collect()
 }

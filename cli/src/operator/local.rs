@@ -53,6 +53,8 @@ pub(crate) struct ObservedCluster {
     pub(crate) transport: Transport,
     /// All pods of Tombolo. Empty outside Kubernetes, and for commands that ask only one.
     pub(crate) pods: Vec<ObservedPod>,
+    /// The pods of brokers in that cluster. Empty in the same cases.
+    pub(crate) brokers: Vec<String>,
 }
 
 /// One pod of Tombolo.
@@ -176,6 +178,7 @@ pub(crate) async fn query_cluster(name: &str, folder: &Path) -> Result<ObservedC
         refusing_ports: Default::default(),
         transport: Default::default(),
         pods: Vec::new(),
+        brokers: Vec::new(),
     })
 }
 

@@ -7,7 +7,7 @@ use tombolo_clusterset::mesh::MESH_ADMIN_PORT;
 use tombolo_clusterset::name::excerpt;
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_install::shell::admin::{AGENT_PORT, DNS_ADMIN_PORT, GATEWAY_PORT, SystemPod, system_pods};
-use tombolo_install::shell::brokers::node_of_majority;
+use tombolo_install::shell::brokers::Placements;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_wire::local::{VIEW_PATH, decode_snapshot};
 use tombolo_wire::v1;
@@ -78,13 +78,14 @@ async fn survey(args: &Clusters, context: &str) -> Result<ObservedCluster> {
         first.inspect.problems.extend(other.inspect.problems);
     }
 
-    let crowded = node_of_majority(&cluster).await?.map(|node| v1::ClusterProblem {
+    let placements = Placements::read(&cluster).await?;
+    let crowded = placements.node_of_majority().map(|node| v1::ClusterProblem {
         message: format!("most brokers run on its node {node}; without it, they have no quorum"),
         advice: "provide a node for each, set `requireSpread: true` in their ConfigMap, and run `tombolo install broker` again".to_owned(),
         is_warning: true,
     });
     first.inspect.problems.extend(crowded);
-    Ok(ObservedCluster { pods, ..first })
+    Ok(ObservedCluster { pods, brokers: placements.pods(), ..first })
 }
 
 async fn survey_pod(
@@ -186,5 +187,6 @@ async fn query_agent(admin: &Admin) -> Result<ObservedCluster> {
         refusing_ports: Default::default(),
         transport: Default::default(),
         pods: Vec::new(),
+        brokers: Vec::new(),
     })
 }

@@ -28,7 +28,7 @@ tests:
       - eval_time: 15m
         alertname: TomboloClusterWithoutGateway
         exp_alerts:
-          - exp_labels: { severity: critical, cluster: west }
+          - exp_labels: { severity: critical, cluster: west, member: west }
             exp_annotations:
               summary: "No gateway of west runs"
               description: "Look at Tombolo's pods with `kubectl describe`. If the cluster has left without a drain, silence this alert for a day."
@@ -58,7 +58,7 @@ tests:
       - eval_time: 15m
         alertname: TomboloLinkDown
         exp_alerts:
-          - exp_labels: { severity: critical, instance: a, cluster: west }
+          - exp_labels: { severity: critical, instance: a, cluster: west, member: west }
             exp_annotations:
               summary: "The gateway at a cannot reach west"
               description: "Check that the gateways of that cluster run, and that UDP and TCP port 7443 reach them. `/state` of this gateway has the reason."
@@ -295,7 +295,7 @@ tests:
       - eval_time: 15m
         alertname: TomboloServiceFailedOver
         exp_alerts:
-          - exp_labels: { severity: warning, service: shop/cart, cluster: west }
+          - exp_labels: { severity: warning, service: shop/cart, cluster: west, member: west }
             exp_annotations:
               summary: "shop/cart has lost its endpoints in west"
               description: "Other clusters serve its calls. Check that they have enough pods."
@@ -404,3 +404,43 @@ tests:
               summary: "The gateway at a uses almost all the time of its workers"
               description: "Calls between clusters will get slower. Raise `replicas`, or `resources.gateway.cpu` for more workers."
               runbook: "docs/tasks/troubleshooting.md#a-gateway-is-saturated"
+
+  # Prometheus has given each target the label `cluster` of the drained `east`.
+  - interval: 1m
+    input_series:
+      - { series: 'tombolo_agent_accepted_percent{cluster="east",member="east"}', values: 0x20 }
+      - { series: 'tombolo_gateway_link_state{instance="a",cluster="east",member="west"}', values: 1 3x19 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="east",member="west"}', values: 2x20 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="east",member="east"}', values: 1x20 }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: TomboloServiceWithoutEndpoints, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: TomboloServiceFailedOver
+        exp_alerts:
+          - exp_labels: { severity: warning, service: shop/cart, cluster: west, member: west }
+            exp_annotations:
+              summary: "shop/cart has lost its endpoints in west"
+              description: "Other clusters serve its calls. Check that they have enough pods."
+              runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
+      - eval_time: 10m
+        alertname: TomboloLinkDown
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a, cluster: east, member: west }
+            exp_annotations:
+              summary: "The gateway at a cannot reach west"
+              description: "Check that the gateways of that cluster run, and that UDP and TCP port 7443 reach them. `/state` of this gateway has the reason."
+              runbook: "docs/tasks/repair-a-link.md#1-find-the-link"
+
+  - interval: 1m
+    input_series:
+      - { series: 'tombolo_agent_kubernetes_missing_replicas{export="shop/undone"}', values: 0 6 6 0 6 6 0 6 6 0 6 6 }
+      - { series: 'tombolo_agent_kubernetes_missing_replicas{export="shop/starting"}', values: 0 0 0 0 0 0 0 6 6 3 0 0 }
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: TomboloFloorNotReached
+        exp_alerts:
+          - exp_labels: { severity: critical, export: shop/undone }
+            exp_annotations:
+              summary: "shop/undone has fewer ready pods than its floor"
+              description: "The condition `Scalable` of its ServiceExport names quotas, full nodes, and other tools that manage its replicas."
+              runbook: "docs/tasks/run-a-standby-cluster.md#when-a-floor-is-not-reached"

@@ -18,11 +18,25 @@ impl Reconciler {
         now_unix_ms: u64,
         rng: &mut impl Rng,
     ) {
+        self.exports.are_capacities_measured = true;
         let before = std::mem::replace(&mut self.exports.capacities, capacities);
         let has_changed = |key: &&ServiceKey| before.get(*key) != self.exports.capacities.get(*key);
 
         let changed = self.scale_requests.keys().filter(has_changed).cloned().collect();
         self.refresh_exports(&changed, now_unix_ms, rng);
+    }
+
+    /// Without a capacity, other clusters would take the pods of a cover for the usual size, and cover them too.
+    pub(super) fn keep_published_capacities(&mut self, keys: &BTreeSet<ServiceKey>) {
+        if self.exports.are_capacities_measured {
+            return;
+        }
+
+        for key in keys {
+            if let Some(capacity) = self.admitted(key).and_then(|record| record.export.capacity) {
+                self.exports.capacities.insert(key.clone(), capacity);
+            }
+        }
     }
 
     /// The valid exports that ask for scaling. Of those that name the same workload, the oldest one counts.

@@ -87,6 +87,17 @@ struct RefusalLabels {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ClusterLabels {
     cluster: String,
+    /// The same. Many collectors replace the label `cluster` with their own.
+    member: String,
+}
+
+impl ClusterLabels {
+    fn of(cluster: &ClusterId) -> Self {
+        Self {
+            cluster: cluster.to_string(),
+            member: cluster.to_string(),
+        }
+    }
 }
 
 type OpenSeconds = Family<DirectionLabels, Histogram, fn() -> Histogram>;
@@ -187,16 +198,12 @@ impl Metrics {
 
     pub(super) fn dial_failed(&self, cluster: &ClusterId) {
         self.dial_failures
-            .get_or_create_owned(&ClusterLabels {
-                cluster: cluster.to_string(),
-            })
+            .get_or_create_owned(&ClusterLabels::of(cluster))
             .inc();
     }
 
     pub(super) fn link(&self, cluster: &ClusterId, state: LinkState, rtt: Option<Duration>) {
-        let labels = ClusterLabels {
-            cluster: cluster.to_string(),
-        };
+        let labels = ClusterLabels::of(cluster);
         let number = match state {
             LinkState::Unknown => 0,
             LinkState::Up => 1,
@@ -213,9 +220,7 @@ impl Metrics {
     }
 
     pub(super) fn link_load(&self, cluster: &ClusterId, load: LinkLoad) {
-        let labels = ClusterLabels {
-            cluster: cluster.to_string(),
-        };
+        let labels = ClusterLabels::of(cluster);
         for (gauges, value) in [
             (&self.link_tunnels, load.tunnels),
             (&self.link_flows_open, load.flows),
@@ -227,9 +232,7 @@ impl Metrics {
     }
 
     pub(super) fn link_traffic(&self, cluster: &ClusterId, added: Traffic) {
-        let labels = ClusterLabels {
-            cluster: cluster.to_string(),
-        };
+        let labels = ClusterLabels::of(cluster);
         let all = [
             (&self.link_sent_bytes, added.bytes_sent),
             (&self.link_received_bytes, added.bytes_received),
@@ -244,9 +247,7 @@ impl Metrics {
 
     /// Removes the metrics of a cluster that has left the clusterset.
     pub(super) fn forget_link(&self, cluster: &ClusterId) {
-        let labels = ClusterLabels {
-            cluster: cluster.to_string(),
-        };
+        let labels = ClusterLabels::of(cluster);
         self.link_state.remove(&labels);
         self.link_rtt_seconds.remove(&labels);
         self.dial_failures.remove(&labels);

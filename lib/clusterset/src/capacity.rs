@@ -16,6 +16,46 @@ pub struct Capacity {
     pub constraint: Constraint,
     /// Whether most of its pods have failed, or are on nodes with a notice.
     pub is_failing: bool,
+    /// The tool that also manages its number of replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployer: Option<Deployer>,
+}
+
+/// A tool that applies the manifests of a workload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the variants are the names of the tools")]
+pub enum Deployer {
+    Helm,
+    ArgoCd,
+    Flux,
+    Kubectl,
+    Other,
+}
+
+impl Deployer {
+    /// The risk, for operators.
+    #[must_use]
+    pub fn warning(self) -> String {
+        let (name, risk) = match self {
+            Self::Helm => ("Helm", "an upgrade can fail, or remove needed pods"),
+            Self::ArgoCd => ("Argo CD", "a sync can remove needed pods"),
+            Self::Flux => ("Flux", "a sync can remove needed pods"),
+            Self::Kubectl => ("kubectl", "an apply can fail, or remove needed pods"),
+            Self::Other => ("another tool", "it can remove needed pods"),
+        };
+        format!("{name} also manages its replicas or minReplicas, so {risk}")
+    }
+
+    /// What to change.
+    #[must_use]
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::Helm => "if the chart's template has the field, delete that line; an empty value is not enough",
+            Self::ArgoCd => "if Git has the field, remove it, or set ignoreDifferences and RespectIgnoreDifferences=true",
+            Self::Flux => "remove the field from Git or the chart's template, or add an ignore rule for it",
+            Self::Kubectl | Self::Other => "if your manifests have the field, remove it",
+        }
+    }
 }
 
 /// What keeps a workload from growing further.

@@ -2,7 +2,8 @@
 //!
 //! The first step keeps the share, and gives the baseline. Callers count their calls in each step ([`Tally`]). `judge` compares these
 //! counts with the baseline. [`outlook`] says beforehand where the calls of a service would go.
-//! [`Cover`] says which pods they need there, and the baseline lasts until these are ready ([`Preparation`]).
+//! [`Cover`] says which pods they need there, and the baseline lasts until these are ready ([`Preparation`]). The last step
+//! lasts until [`PublicCalls`] have moved.
 
 mod arrivals;
 pub mod compat;
@@ -10,6 +11,7 @@ mod cover;
 mod judge;
 mod outlook;
 mod preparation;
+mod public;
 mod risk;
 #[cfg(test)]
 mod tests;
@@ -27,6 +29,7 @@ pub use arrivals::{ARRIVALS_MAX, ARRIVALS_WINDOW, Arrival, Arrivals, Reason, SUC
 pub use cover::{Cover, Exporters, Site};
 pub use outlook::{Obstacle, Outlook, outlook, outlook_without};
 pub use preparation::{PREPARATION_MAX, Preparation, Requirement, Shortage, WAITS_MAX, Wait};
+pub use public::{PUBLIC_WAIT_MAX, PublicCalls, PublicWait};
 pub use risk::{Risk, risk};
 
 /// Most steps after the baseline. They allow steps of two points.
@@ -67,8 +70,10 @@ pub enum Rules {
     Failures,
     /// Release 0.4: all its outcomes.
     AllAnswers,
-    /// Outcomes and latency of the calls that moved, for each caller.
+    /// Release 0.5: outcomes and latency of the calls that moved, for each caller.
     MovedCalls,
+    /// The same, and the last step waits for public calls.
+    PublicCalls,
 }
 
 /// A running or finished drain. One that raises the share is an undrain.
@@ -94,6 +99,8 @@ pub struct Drain {
     pub reported_ms: BTreeMap<ClusterId, u64>,
     /// Set during the baseline, if any export lets Tombolo scale its workload.
     pub preparation: Option<Preparation>,
+    /// The Gateways whose health path fails in the last step.
+    pub public: Vec<PublicCalls>,
     /// None while it runs.
     pub end: Option<End>,
 }
@@ -203,12 +210,13 @@ impl Drain {
             return;
         };
         current.add(&report.tally);
-        if self.schedule.rules == Rules::MovedCalls {
+        if self.schedule.rules >= Rules::MovedCalls {
             // Counts wait half an interval in their caller, and as long in its agent.
             let counted_until_ms = now_ms.saturating_sub(millis(report.step.report_every));
             current.elapsed_ms = counted_until_ms.saturating_sub(self.step_began_ms);
         }
 
+        self.count_public_calls(&cluster, report, now_ms);
         self.reported_ms.insert(cluster, now_ms);
         if let Some(reason) = judge::harm(self, report.tally.services.keys(), now_ms) {
             self.finish(End::RolledBack(reason));
@@ -217,7 +225,7 @@ impl Drain {
 
     /// Begins the next step, or completes the drain after the last one. Quiet services are judged first.
     pub fn advance(&mut self, now_ms: u64) {
-        let judges_moves = self.schedule.rules == Rules::MovedCalls;
+        let judges_moves = self.schedule.rules >= Rules::MovedCalls;
         let current = self.tallies.last().filter(|_| judges_moves);
         if let Some(reason) = current.and_then(|tally| judge::harm(self, tally.services.keys(), now_ms)) {
             return self.finish(End::RolledBack(reason));

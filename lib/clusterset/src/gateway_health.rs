@@ -3,17 +3,18 @@
 use crate::endpoint::ready_pods;
 use crate::name::{ClusterId, ServiceKey};
 use crate::reachability::{Lease, LinkState};
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Scope, Snapshot};
 
-/// False if this cluster is drained or `drilled`, and another one can take over.
+/// False if this cluster is drained or `drilled`, and another one can take over. A serving cluster must then run a `gateway` of the same
+/// name. One must also have a ready pod of one of the `backends`, if any is exported.
 ///
-/// A serving cluster must run a `gateway` of the same name. One must also have a ready pod of one of the `backends`, if any is exported.
+/// Also false if no backend can be reached from here, and another cluster that is not lost runs that Gateway.
 #[must_use]
-pub fn wants_traffic<'a>(
+pub fn wants_traffic(
     snapshot: &Snapshot,
     drilled: Option<&ClusterId>,
     gateway: &ServiceKey,
-    backends: impl Iterator<Item = &'a ServiceKey>,
+    backends: &[(Scope, ServiceKey)],
     link: impl Fn(&ClusterId) -> LinkState,
 ) -> bool {
     let is_out = |id: &ClusterId| {
@@ -23,6 +24,25 @@ pub fn wants_traffic<'a>(
                 .get(id)
                 .is_some_and(|view| view.steering.is_drained())
     };
+    let others = || {
+        let views = snapshot.clusters.values();
+        views.filter(|view| view.id != snapshot.cluster && view.ingresses.contains(gateway))
+    };
+
+    let is_reachable = |(scope, key): &(Scope, ServiceKey)| {
+        // The snapshot says nothing about hosts outside the clusterset.
+        if key.name.host().is_some() {
+            return true;
+        }
+        let mut clusters = snapshot.service(*scope, key).into_iter().flat_map(|service| &service.clusters);
+        clusters.any(|(id, one)| {
+            ready_pods(&one.slices) > 0 && (*id == snapshot.cluster || link(id) != LinkState::Down)
+        })
+    };
+    let is_cut_off = !backends.is_empty() && !backends.iter().any(is_reachable);
+    if is_cut_off && others().any(|view| snapshot.lease(&view.id) != Some(Lease::Lost)) {
+        return false;
+    }
     if !is_out(&snapshot.cluster) {
         return true;
     }
@@ -36,7 +56,7 @@ pub fn wants_traffic<'a>(
     };
     let takes_over = |id: &ClusterId| !is_out(id) && is_alive(id);
 
-    let mut imports = backends.filter_map(|key| snapshot.imports.get(key)).peekable();
+    let mut imports = backends.iter().filter_map(|(_, key)| snapshot.imports.get(key)).peekable();
     let has_backend = imports.peek().is_none()
         || imports.any(|import| {
             import
@@ -44,10 +64,7 @@ pub fn wants_traffic<'a>(
                 .iter()
                 .any(|(id, one)| takes_over(id) && ready_pods(&one.slices) > 0)
         });
-    let has_gateway = snapshot
-        .clusters
-        .values()
-        .any(|view| view.ingresses.contains(gateway) && takes_over(&view.id));
+    let has_gateway = others().any(|view| takes_over(&view.id));
 
     !(has_gateway && has_backend)
 }
@@ -87,7 +104,7 @@ mod tests {
                 .member("hub", "us")
                 .lease("east", lease);
             let world = world
-                .serves("home", Vec::new())
+                .serves("home", vec![endpoint("10.1.0.1", "")])
                 .serves("east", vec![endpoint("10.0.0.1", "")]);
             let mut snapshot = world.whole();
             for cluster in drained {
@@ -105,7 +122,7 @@ mod tests {
                     snapshot,
                     drilled.map(id).as_ref(),
                     &gateway,
-                    [&world.import.key].into_iter(),
+                    &[(Scope::Clusterset, world.import.key.clone())],
                     |_| link,
                 )
             };
@@ -114,6 +131,23 @@ mod tests {
             snapshot.clusters.get_mut(&id("east")).unwrap().ingresses = vec![gateway.clone()];
             let found = wants(&snapshot);
             assert_eq!(found, expected, "{drained:?} {drilled:?} {lease:?} {link:?}");
+        }
+    }
+
+    #[test]
+    fn it_fails_while_no_backend_can_be_reached_unless_it_is_the_last_gateway() {
+        use Lease::{Alive, Lost};
+        use LinkState::{Down, Up};
+
+        for (lease, link, expected) in [(Alive, Up, true), (Alive, Down, false), (Lost, Down, true)] {
+            let world = World::new().member("east", "us").lease("east", lease);
+            let world = world.serves("home", Vec::new()).serves("east", vec![endpoint("10.0.0.1", "")]);
+            let gateway = ServiceKey::parse("shop/public").unwrap();
+            let mut snapshot = world.whole();
+            snapshot.clusters.get_mut(&id("east")).unwrap().ingresses = vec![gateway.clone()];
+
+            let backends = [(Scope::Clusterset, world.import.key.clone())];
+            assert_eq!(wants_traffic(&snapshot, None, &gateway, &backends, |_| link), expected);
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Pods follow calls: each cluster keeps a floor under the replicas of its own workloads.
 //!
-//! An export opts in with a [`Request`]. [`ScaledService::need`] says how many pods the state of the clusterset calls for. [`Floor`]
+//! An export opts in with a [`Request`]. `need` says how many pods the state of the clusterset calls for. [`Floor`]
 //! turns that into writes, takes them back, and measures the [capacity](crate::capacity) that the export publishes.
 
 mod claims;
-mod departures;
 mod floor;
 mod losses;
 mod need;
+mod others;
 mod request;
 mod size;
 #[cfg(test)]
@@ -16,6 +16,6 @@ mod workload;
 
 pub use floor::{Floor, Memory, RELEASE_AFTER};
 pub use losses::Losses;
-pub use need::{PodDemand, ScaledService, Situation, paces};
+pub use need::{ScaledService, Situation, paces};
 pub use request::{Range, Request, RequestError, SERVICES_MAX, Target};
 pub use workload::{Autoscaler, Workload, Write};

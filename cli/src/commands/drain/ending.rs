@@ -52,11 +52,6 @@ impl DrainTarget {
         ))?;
 
         let clock = Seams::host().clock;
-        // After a quiet moment, public clients can still come with a cached DNS record.
-        let member = self.view.records.members.get(&self.cluster);
-        let is_public = member.is_some_and(|member| !member.view.ingresses.is_empty());
-        let earliest = clock.now() + if is_public { after } else { Duration::ZERO };
-
         let deadline =
             clock.now() + (after + spread(after) + SUCCESSOR_WAIT).max(ARRIVALS_WINDOW) + REPORT_DELAY;
         loop {
@@ -79,7 +74,7 @@ impl DrainTarget {
                 ))?;
                 return Ok(remainder);
             }
-            if (remainder.is_empty() && clock.now() >= earliest) || clock.now() >= deadline {
+            if remainder.is_empty() || clock.now() >= deadline {
                 return Ok(remainder);
             }
             sleep(POLL_EVERY).await;

@@ -10,7 +10,7 @@ use tombolo_clusterset::policy::ineffective_annotation;
 use tombolo_clusterset::{ClusterId, ClusterView, Export, shortened_list};
 
 use super::DrainTarget;
-use super::report::outdated_note;
+use super::report::{brokers_note, outdated_note};
 use super::routes;
 use crate::commands::get::text_or_dash;
 use crate::operator::view::View;
@@ -34,6 +34,8 @@ pub(super) struct Preview {
     outdated_members: Vec<String>,
     /// Members whose routes are unknown.
     unchecked: Vec<String>,
+    /// The brokers that run in the cluster, if `--context` names it.
+    brokers: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -57,6 +59,8 @@ struct Service {
     named_pods: bool,
     /// An annotation of its export that has no effect; else null.
     warning: Option<String>,
+    /// For each cluster in `to` where another tool manages the replicas: the risk and the remedy.
+    other_managers: BTreeMap<String, String>,
     /// Routes whose calls would stay, because no other cluster has their subset.
     routes: Vec<String>,
 }
@@ -96,6 +100,7 @@ impl Preview {
             cluster: watched.cluster.to_string(),
             is_possible: obstacles.is_empty(),
             outdated_members: watched.outdated.clone(),
+            brokers: watched.view.of_cluster(&watched.cluster).map(|one| one.brokers.clone()).unwrap_or_default(),
             unchecked: records
                 .members
                 .keys()
@@ -148,6 +153,13 @@ impl Preview {
             false => table(["SERVICE", "READY PODS", "GOES TO", "NOTE"], rows),
         }];
         lines.push(String::new());
+        for one in &self.services {
+            let managers = one.other_managers.iter();
+            lines.extend(managers.map(|(cluster, text)| paint(Tone::Warn, &format!("{} in {cluster}: {text}", one.service))));
+        }
+        if !self.brokers.is_empty() {
+            lines.push(paint(Tone::Warn, &brokers_note(&self.cluster, &self.brokers)));
+        }
         lines.extend(outdated_note(&self.outdated_members).map(|note| paint(Tone::Warn, &note)));
         if !self.unchecked.is_empty() {
             let clusters = shortened_list(&self.unchecked, NAMED_MAX);
@@ -202,6 +214,13 @@ fn services(view: &View, cluster: &ClusterId, last_percent: u8) -> Vec<Service> 
                 .collect(),
             shortage: required.shortage.map(|shortage| shortage.text),
             ready: own.map_or(0, |export| ready_pods(&export.slices)),
+            other_managers: receiving
+                .clone()
+                .filter_map(|export| {
+                    let deployer = export.capacity?.deployer?;
+                    Some((export.cluster.to_string(), format!("{}; {}", deployer.warning(), deployer.remedy())))
+                })
+                .collect(),
             ready_in: receiving
                 .map(|export| (export.cluster.to_string(), ready_pods(&export.slices)))
                 .collect(),

@@ -1,7 +1,7 @@
 //! What the progress and the end of a drain look like. Pure.
 
 use serde::Serialize;
-use tombolo_clusterset::drain::{Drain, End, Rules, Wait};
+use tombolo_clusterset::drain::{Drain, End, PUBLIC_WAIT_MAX, Rules, Wait};
 use tombolo_clusterset::evidence::Tally;
 use tombolo_clusterset::policy::follows_drains;
 use tombolo_clusterset::steering::ALL_PERCENT;
@@ -28,6 +28,7 @@ pub(super) struct Progress {
     ended: usize,
     is_late: bool,
     waits: Vec<Wait>,
+    public_waits: Vec<String>,
 }
 
 /// JSON kind `drain`.
@@ -47,6 +48,11 @@ pub(super) struct Outcome {
     /// Why they do not.
     #[serde(skip)]
     doubt: Option<String>,
+    /// Why public calls were not judged, for each Gateway.
+    #[serde(rename = "unjudged_public_calls")]
+    pub(super) unjudged: Vec<String>,
+    /// The brokers that run in the cluster; null if no `--context` names it.
+    brokers: Option<Vec<String>>,
     /// Services that had no other place.
     staying: Vec<String>,
     /// Members that keep sending calls.
@@ -116,8 +122,16 @@ impl Progress {
                 self.ended = number + 1;
             }
         }
+        if drain.end.is_none() && unix_ms >= drain.step_ends_ms() {
+            let waits = drain.public_waits(unix_ms);
+            let before = std::mem::replace(&mut self.public_waits, waits.iter().map(ToString::to_string).collect());
+            let new = self.public_waits.iter().filter(|wait| !before.contains(wait));
+            lines.extend(new.map(|wait| format!("  waiting for up to {}: {wait}", format_exact(PUBLIC_WAIT_MAX))));
+        }
+
         let is_late = drain.end.is_none()
             && !drain.awaits_pods()
+            && drain.public_waits(unix_ms.saturating_sub(LATE_MS)).is_empty()
             && unix_ms >= drain.step_ends_ms().saturating_add(LATE_MS);
         if is_late && !std::mem::replace(&mut self.is_late, true) {
             let overdue: Vec<_> = drain.overdue(unix_ms).collect();
@@ -152,11 +166,28 @@ fn doubt(cluster: &ClusterId, lowers_share: bool, tallies: &[Tally]) -> Option<&
     }
 }
 
+fn switch_off_line(cluster: &str, brokers: Option<&[String]>) -> String {
+    let unused = "Tombolo sees no more calls there";
+    match brokers {
+        Some([]) => format!("{unused}, so you can switch {cluster} off"),
+        None => format!("{unused}, so you can switch {cluster} off, unless it runs brokers; `--context` checks that"),
+        Some(brokers) => paint(Tone::Warn, &format!("{unused}, but {}", brokers_note(cluster, brokers))),
+    }
+}
+
+pub(super) fn brokers_note(cluster: &str, brokers: &[String]) -> String {
+    format!(
+        "{cluster} runs the brokers {}; without a majority of the brokers, calls go on, but changes and `tombolo undrain` wait",
+        shortened_list(brokers, NAMED_MAX)
+    )
+}
+
 fn rules_note(rules: Rules) -> Option<String> {
     let (release, unjudged) = match rules {
         Rules::Failures => ("0.4", "statuses below 500, missing answers and latency"),
         Rules::AllAnswers => ("0.5", "latency and single callers"),
-        Rules::MovedCalls => return None,
+        Rules::MovedCalls => ("0.6", "public calls that move after the last step"),
+        Rules::PublicCalls => return None,
     };
 
     Some(format!(
@@ -185,7 +216,9 @@ impl Outcome {
             excepted: excepted.map(|export| export.key.to_string()).collect(),
             pinned: pinned.keys().map(ToString::to_string).collect(),
             remainder: None,
-            rules: Rules::MovedCalls,
+            rules: Rules::PublicCalls,
+            unjudged: Vec::new(),
+            brokers: watched.view.of_cluster(&watched.cluster).ok().map(|one| one.brokers.clone()),
             cluster: watched.cluster.to_string(),
             result: "completed",
             reason: None,
@@ -219,11 +252,20 @@ impl Outcome {
             let services = shortened_list(&unproven, NAMED_MAX);
             format!("callers of {services} had no success in the last step; check whether they hang or fail")
         });
-        let doubt = doubt(&drain.cluster, drain.lowers_share(), &drain.tallies)
-            .map(str::to_owned)
+        let mut unjudged = Vec::new();
+        if drain.end == Some(End::Completed) {
+            unjudged.extend(drain.public_waits(u64::MAX).iter().map(ToString::to_string));
+        }
+        let of_gateways = (!unjudged.is_empty()).then(|| {
+            let waits = shortened_list(&unjudged, NAMED_MAX);
+            format!("{waits}; check your load balancer and DNS")
+        });
+        let doubt = of_gateways
+            .or_else(|| doubt(&drain.cluster, drain.lowers_share(), &drain.tallies).map(str::to_owned))
             .or(of_services);
 
         Self {
+            unjudged,
             result,
             reason,
             accepted_percent: drain.accepted_percent(),
@@ -271,9 +313,7 @@ impl Outcome {
             ));
         }
         if self.is_unused() {
-            lines.push(format!(
-                "Tombolo sees no more calls there, so you can switch {cluster} off"
-            ));
+            lines.push(switch_off_line(cluster, self.brokers.as_deref()));
         }
         if self.accepted_percent < ALL_PERCENT {
             lines.push(format!("`tombolo undrain {cluster}` brings the calls back"));
@@ -292,6 +332,7 @@ impl Outcome {
             &self.excepted,
             &self.pinned,
             &self.outdated_members,
+            &self.unjudged,
         ];
         is_silent && kept.iter().all(|names| names.is_empty())
     }

@@ -239,6 +239,7 @@ pub(crate) fn west() -> ObservedCluster {
         refusing_ports: Default::default(),
         transport: Default::default(),
         pods: Vec::new(),
+        brokers: Vec::new(),
     }
 }
 
@@ -258,5 +259,6 @@ pub(crate) fn east_without_gateway() -> ObservedCluster {
         refusing_ports: Default::default(),
         transport: Default::default(),
         pods: Vec::new(),
+        brokers: Vec::new(),
     }
 }

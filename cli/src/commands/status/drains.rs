@@ -1,10 +1,9 @@
 //! Drained clusters and roll-backs in the status. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 use tombolo_clusterset::drain::{Drain, End};
-use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use crate::commands::remainder::{Question, Remainder};
 use crate::operator::BrokerRecords;
@@ -16,6 +15,8 @@ use crate::output::{Tone, paint, relative_time};
 pub(super) struct Drains {
     /// The clusters that accept no calls.
     pub(super) drained: Vec<DrainedItem>,
+    /// The pods and public calls for which the running drain or undrain waits.
+    pub(super) drain_waits: Vec<String>,
     /// The newest drain or undrain that was rolled back and not repeated; else null.
     last_roll_back: Option<RollBack>,
 }
@@ -38,12 +39,8 @@ struct RollBack {
 }
 
 impl Drains {
-    /// `forced` has the services that an operator has left in each drained cluster.
-    pub(super) fn of(
-        records: &BrokerRecords,
-        callers: &Callers,
-        forced: &BTreeMap<ClusterId, BTreeSet<ServiceKey>>,
-    ) -> Self {
+    /// `last` has the last drain of each cluster that is drained, or being drained.
+    pub(super) fn of(records: &BrokerRecords, callers: &Callers, last: &[Drain]) -> Self {
         let none = BTreeSet::new();
         let members = records.members.values().map(|member| &member.view);
         let drained = members.filter(|view| view.steering.is_drained() && view.steering.step.is_none());
@@ -52,7 +49,7 @@ impl Drains {
             let question = Question {
                 cluster: &view.id,
                 members: records.members.keys().collect(),
-                forced: forced.get(&view.id).unwrap_or(&none),
+                forced: last.iter().find(|drain| drain.cluster == view.id).map_or(&none, |drain| &drain.staying),
                 is_closing: false,
             };
             DrainedItem {
@@ -60,7 +57,18 @@ impl Drains {
                 remainder: Remainder::of(&question, callers),
             }
         });
+
+        let mut drain_waits = Vec::new();
+        for drain in last.iter().filter(|drain| drain.end.is_none()) {
+            let pods = drain.preparation.iter().flat_map(|preparation| &preparation.waits);
+            drain_waits.extend(pods.map(ToString::to_string));
+            if records.unix_ms >= drain.step_ends_ms() {
+                drain_waits.extend(drain.public_waits(records.unix_ms).iter().map(ToString::to_string));
+            }
+        }
+
         Self {
+            drain_waits,
             drained: items.collect(),
             last_roll_back: callers.rolled_back.last().and_then(RollBack::of),
         }

@@ -74,12 +74,12 @@ pub(crate) fn ineffective_annotations(records: &BrokerRecords, only: Option<&Ser
 }
 
 fn scaling_problem(export: &Export) -> Option<(String, &'static str)> {
-    (export.capacity?.constraint == Constraint::Setup).then(|| {
-        (
-            "Tombolo cannot scale its workload".to_owned(),
-            "see the condition Scalable of its ServiceExport",
-        )
-    })
+    let capacity = export.capacity?;
+    if capacity.constraint == Constraint::Setup {
+        let message = "Tombolo cannot scale its workload".to_owned();
+        return Some((message, "see the condition Scalable of its ServiceExport"));
+    }
+    capacity.deployer.map(|deployer| (deployer.warning(), deployer.remedy()))
 }
 
 fn lacks_sidecars(export: &Export) -> Option<(String, &'static str)> {

@@ -28,7 +28,7 @@ use crate::brokers::{
 };
 use crate::objects::Object;
 use crate::pod_state::{PodState, pod_state};
-pub use placement::node_of_majority;
+pub use placement::Placements;
 pub use preflight::preflight;
 
 /// Timeout for the address of a load balancer. Most clouds need one or two minutes.

@@ -8,6 +8,7 @@ use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::capacity::Constraint;
 use tombolo_clusterset::scaling::{Floor, Memory, Request, ScaledService, Situation, Target, Write};
 
+use super::managers::Manager;
 use super::problem::Problem;
 use super::reading::Reading;
 
@@ -16,6 +17,12 @@ const READ_CALM_EVERY: Duration = Duration::from_secs(30);
 
 /// The same while it covers others, lacks pods, or has a problem.
 const READ_BUSY_EVERY: Duration = Duration::from_secs(5);
+
+/// The least time between two equal writes. A tool that undoes each write at once would otherwise restart pods all the time.
+const REWRITE_EVERY: Duration = Duration::from_secs(5);
+
+/// Tombolo's write hides the other manager of a Deployment until its next sync. The warning stays for so long.
+const MANAGER_REMEMBERED_FOR: Duration = Duration::from_secs(3_600);
 
 /// A tool may delete an export and create it again. Its pods stay for so long.
 const RETURN_MAX: Duration = Duration::from_secs(15);
@@ -30,8 +37,6 @@ pub struct Record {
     pub request: Option<Request>,
     /// The floor of their workload.
     pub memory: Memory,
-    #[serde(default)]
-    workload_uids: Vec<String>,
 }
 
 /// All stored state.
@@ -55,9 +60,11 @@ pub(crate) struct ScaledExport {
     releasing_since: Option<Instant>,
     missing_since: Option<Instant>,
     uid: String,
-    workload_uids: Vec<String>,
     ready: u32,
-    reading: Option<Reading>,
+    pub(crate) reading: Option<Reading>,
+    /// The other manager of the replicas, and when it was last seen.
+    manager: Option<(Manager, Instant)>,
+    last_write: Option<(Write, Instant)>,
     /// None: the reading is outdated.
     read_at: Option<Instant>,
     problem: Option<Problem>,
@@ -75,9 +82,10 @@ impl ScaledExport {
             releasing_since: None,
             missing_since: None,
             uid: String::new(),
-            workload_uids: record.workload_uids,
             ready: 0,
             reading: None,
+            manager: None,
+            last_write: None,
             read_at: None,
             problem: None,
             is_permitted: false,
@@ -86,10 +94,22 @@ impl ScaledExport {
     }
 
     pub(crate) fn record(&self) -> Record {
+        let mut memory = self.floor.memory;
+        if let Some(capacity) = &mut memory.capacity {
+            capacity.deployer = self.manager.as_ref().map(|(manager, _)| manager.deployer);
+        }
+
         Record {
             request: self.request.clone(),
-            memory: self.floor.memory,
-            workload_uids: self.workload_uids.clone(),
+            memory,
+        }
+    }
+
+    /// The needed pods that are not ready.
+    pub(crate) fn missing_replicas(&self) -> u32 {
+        match self.missing_since {
+            Some(_) => 0,
+            None => self.floor.needed.saturating_sub(self.ready),
         }
     }
 
@@ -101,12 +121,13 @@ impl ScaledExport {
         self.releasing_since.is_some()
     }
 
-    /// Takes the current export. None: it or its annotations are gone.
-    pub(crate) fn follow(&mut self, service: Option<&ScaledService>, now: Instant) {
+    /// Takes the current export. None: it or its annotations are gone. A cover then stays while it `gets_moved_calls`.
+    pub(crate) fn follow(&mut self, service: Option<&ScaledService>, gets_moved_calls: bool, now: Instant) {
         self.problem
             .take_if(|problem| matches!(problem, Problem::Annotation(_)));
         let Some(ScaledService { request, own, .. }) = service else {
-            if now >= *self.missing_since.get_or_insert(now) + RETURN_MAX {
+            let is_needed = gets_moved_calls && self.floor.memory.cover > 0 && !self.is_releasing();
+            if now >= *self.missing_since.get_or_insert(now) + RETURN_MAX && !is_needed {
                 self.let_go(now);
             }
             return;
@@ -133,7 +154,6 @@ impl ScaledExport {
             Err(error) => self.fail(error.clone().into()),
             Ok(request) if self.releasing_since.is_none() && self.request.as_ref() != Some(request) => {
                 self.request = Some(request.clone());
-                self.floor.memory.is_contested = false;
                 self.read_at = None;
             }
             Ok(_) => {}
@@ -172,15 +192,23 @@ impl ScaledExport {
         self.read_at = Some(now);
         match result {
             Ok(reading) => {
-                if self.workload_uids != reading.uids {
-                    self.workload_uids.clone_from(&reading.uids);
-                    self.floor.adopt(&reading.workload);
-                }
+                self.note_manager(&reading, now);
                 self.reading = Some(reading);
                 self.problem = None;
                 self.is_permitted = true;
             }
             Err(problem) => self.fail(problem),
+        }
+    }
+
+    fn note_manager(&mut self, reading: &Reading, now: Instant) {
+        let seen = reading.minimum_manager.as_ref().or(reading.replicas_manager.as_ref());
+        let may_be_hidden = reading.workload.autoscaler.is_none() && self.floor.has_added();
+
+        if let Some(manager) = seen {
+            self.manager = Some((manager.clone(), now));
+        } else {
+            self.manager.take_if(|(_, at)| !may_be_hidden || now >= *at + MANAGER_REMEMBERED_FOR);
         }
     }
 
@@ -198,13 +226,19 @@ impl ScaledExport {
                 .step(self.request.as_ref()?.range, workload, service?, situation)
         }?;
 
+        if self.last_write.is_some_and(|(last, at)| last == write && situation.now < at + REWRITE_EVERY) {
+            return None;
+        }
         self.read_at = None;
-        Some((write, self.reading.take()?))
+        Some((write, self.reading.clone()?))
     }
 
-    pub(crate) fn written(&mut self, result: Result<(), Problem>, now: Instant) {
+    pub(crate) fn written(&mut self, write: Write, result: Result<(), Problem>, now: Instant) {
         match result {
-            Ok(()) => self.floor.confirm(),
+            Ok(()) => {
+                self.floor.confirm();
+                self.last_write = Some((write, now));
+            }
             Err(Problem::Transient(failure)) => {
                 tracing::info!(%failure, "a workload was not scaled; retrying")
             }
@@ -227,15 +261,9 @@ impl ScaledExport {
             capacity,
             floor,
             cover,
-            is_contested,
             ..
         } = self.floor.memory;
-        let contested = self
-            .target()
-            .filter(|_| is_contested)
-            .cloned()
-            .map(Problem::Contested);
-        if let Some(problem) = self.problem.as_ref().or(contested.as_ref()) {
+        if let Some(problem) = &self.problem {
             return Some(Status {
                 is_met: false,
                 reason: problem.reason(),
@@ -256,6 +284,12 @@ impl ScaledExport {
         if self.reading.as_ref()?.workload.is_of_keda() {
             message.push_str("; KEDA needs a trigger for the metric tombolo_agent_kubernetes_replica_floor");
         }
+        if let Some((manager, _)) = &self.manager {
+            message = format!("{message}; warning: {}", manager.warning());
+        }
+        if self.missing_since.is_some() && cover > 0 {
+            message.push_str("; the annotations are gone, but the pods stay until no cluster is drained or lost");
+        }
 
         Some(Status {
             is_met: true,
@@ -267,6 +301,10 @@ impl ScaledExport {
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::autoscaling::v1::Scale;
+    use serde_json::json;
+    use tombolo_clusterset::scaling::Losses;
+
     use super::*;
 
     /// As release 0.5 stores it.
@@ -293,16 +331,49 @@ mod tests {
         ] {
             let now = Instant::now();
             let mut tracked = ScaledExport::new(serde_json::from_str(RAISED).unwrap(), now);
-            tracked.follow(None, now);
+            tracked.follow(None, false, now);
             assert!(!tracked.is_releasing());
 
             let now = now + RETURN_MAX;
-            tracked.follow(None, now);
+            tracked.follow(None, false, now);
             tracked.read(Err(problem), now);
             assert_eq!(tracked.due_read(now), None);
 
-            tracked.follow(None, now + after);
+            tracked.follow(None, false, now + after);
             assert_eq!(tracked.due_read(now + after).is_some(), stays);
+        }
+    }
+
+    #[test]
+    fn a_cover_outlasts_its_annotations_while_it_gets_moved_calls() {
+        let now = Instant::now();
+        let mut tracked = ScaledExport::new(serde_json::from_str(RAISED).unwrap(), now);
+
+        for (gets_moved_calls, after) in [(true, Duration::ZERO), (true, RELEASE_PATIENCE), (false, RELEASE_PATIENCE)] {
+            tracked.follow(None, gets_moved_calls, now + after);
+            assert_eq!(tracked.is_releasing(), !gets_moved_calls);
+        }
+    }
+
+    #[test]
+    fn an_equal_write_waits_for_its_turn() {
+        let start = Instant::now();
+        let mut tracked = ScaledExport::new(serde_json::from_str(RAISED).unwrap(), start);
+        tracked.let_go(start);
+        tracked.last_write = Some((Write::Replicas(1), start));
+
+        let scale: Scale = serde_json::from_value(json!({"spec": {"replicas": 7}})).unwrap();
+        tracked.read(Ok(Reading::new(scale, None)), start);
+        let snapshot = crate::fixtures::snapshot(&[]);
+
+        for (after, writes) in [(REWRITE_EVERY / 2, false), (REWRITE_EVERY, true)] {
+            let situation = Situation {
+                snapshot: &snapshot,
+                losses: &Losses::default(),
+                stopping: None,
+                now: start + after,
+            };
+            assert_eq!(tracked.decide(None, &situation).is_some(), writes);
         }
     }
 }

@@ -12,16 +12,12 @@ pub enum Problem {
     Annotation(#[from] RequestError),
     #[error("{0} does not exist in this namespace; create it, or correct tombolo.io/scale")]
     NotFound(Target),
-    #[error("hpa/{0} scales no Deployment; name another one in tombolo.io/scale")]
+    #[error("hpa/{0} scales no Deployment, and Tombolo scales nothing else; name another one in tombolo.io/scale")]
     NoDeployment(String),
     #[error("the Service does not select the pods of {0}; correct tombolo.io/scale")]
     OtherPods(Target),
     #[error("an autoscaler writes the replicas of this Deployment; set tombolo.io/scale to hpa/{0}")]
     Autoscaled(String),
-    #[error(
-        "another writer has lowered the replicas or minReplicas of {0}, so Tombolo has stopped; remove that field from your manifests, then change tombolo.io/replicas to resume"
-    )]
-    Contested(Target),
     #[error(
         "{0}; bind a Role in this namespace to the ServiceAccount tombolo-agent, with get, list and patch for horizontalpodautoscalers, and get and patch for deployments/scale"
     )]
@@ -57,7 +53,7 @@ impl Problem {
         match self {
             Self::Annotation(_) | Self::NoDeployment(_) | Self::OtherPods(_) => "InvalidAnnotation",
             Self::NotFound(_) => "NotFound",
-            Self::Autoscaled(_) | Self::Contested(_) => "CompetingWriter",
+            Self::Autoscaled(_) => "CompetingWriter",
             Self::Forbidden(_) | Self::Rejected(_) => "Forbidden",
             Self::Transient(_) => "Pending",
         }

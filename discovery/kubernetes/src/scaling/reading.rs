@@ -4,26 +4,30 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
 use tombolo_clusterset::scaling::{Autoscaler, Target, Workload};
 
+use super::managers::Manager;
 use super::problem::Problem;
 
 /// A workload, and the versions of its objects. A write fails if its object has changed since.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Reading {
     pub(crate) workload: Workload,
     pub(crate) deployment: String,
-    /// Of the Deployment and the autoscaler.
-    pub(crate) uids: Vec<String>,
     pub(crate) scale_version: Option<String>,
     pub(crate) autoscaler_version: Option<String>,
     /// The label selector of its pods.
     pub(crate) selector: Option<String>,
+    /// The field managers of the autoscaler.
+    pub(crate) autoscaler_entries: Vec<ManagedFieldsEntry>,
+    pub(crate) minimum_manager: Option<Manager>,
+    pub(crate) replicas_manager: Option<Manager>,
 }
 
 impl Reading {
-    /// All pods count as scheduled.
+    /// All pods count as scheduled, and the Deployment has no other manager.
     pub(crate) fn new(scale: Scale, hpa: Option<&HorizontalPodAutoscaler>) -> Self {
         let count = |number: i32| number.max(0).unsigned_abs();
         let autoscaler = hpa.and_then(|hpa| {
@@ -47,15 +51,12 @@ impl Reading {
                 autoscaler,
             },
             deployment: scale.metadata.name.unwrap_or_default(),
-            uids: scale
-                .metadata
-                .uid
-                .into_iter()
-                .chain(hpa.and_then(ResourceExt::uid))
-                .collect(),
             scale_version: scale.metadata.resource_version,
             autoscaler_version: hpa.and_then(ResourceExt::resource_version),
             selector: status.selector,
+            autoscaler_entries: hpa.map(|hpa| hpa.managed_fields().to_vec()).unwrap_or_default(),
+            minimum_manager: hpa.and_then(Manager::of_autoscaler),
+            replicas_manager: None,
         }
     }
 

@@ -35,7 +35,7 @@ struct SidecarLabels {
     sidecar: String,
 }
 
-/// Labels of the gauge `replica_floor`.
+/// Labels of the gauges about floors.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct ExportLabels {
     /// `NAMESPACE/NAME` of the ServiceExport.
@@ -45,6 +45,7 @@ pub(super) struct ExportLabels {
 #[derive(Debug, Clone)]
 pub(super) struct Metrics {
     pub(super) replica_floor: Family<ExportLabels, Gauge>,
+    pub(super) missing_replicas: Family<ExportLabels, Gauge>,
     pub(super) written_seconds: Histogram,
     pub(super) queued: Gauge,
     pub(super) in_progress: Gauge,
@@ -76,6 +77,10 @@ impl Metrics {
             replica_floor: registry.add(
                 "replica_floor",
                 "The least pods that the workload of an export should have",
+            ),
+            missing_replicas: registry.add(
+                "missing_replicas",
+                "The needed pods of a floor that are not ready (reported by the leader)",
             ),
             sidecar_lags: registry.add(
                 "sidecar_lags",

@@ -177,9 +177,17 @@ impl Scaler {
                 .entry(key.clone())
                 .or_insert_with(|| ScaledExport::new(Record::default(), now));
         }
+        let situation = Situation {
+            snapshot: &view.snapshot,
+            losses: &self.losses,
+            stopping: None,
+            now,
+        };
+        let has_moved_calls = situation.has_moved_calls();
         for (key, tracked) in &mut self.tracked {
+            let gets_moved_calls = has_moved_calls && view.snapshot.exports.contains_key(key);
             if !view.scaled_without_service.contains(key) {
-                tracked.follow(view.scaled.get(key), now);
+                tracked.follow(view.scaled.get(key), gets_moved_calls, now);
             }
         }
         self.read().await;
@@ -196,17 +204,19 @@ impl Scaler {
 
     async fn read(&mut self) {
         let now = self.now();
+        let mut namespaces = BTreeMap::new();
         let mut jobs = Vec::new();
 
         for (key, tracked) in &mut self.tracked {
             let Some((target, ready)) = tracked.due_read(now) else {
                 continue;
             };
-            let workloads = Workloads::new(&self.client, &key.namespace);
+            let shared = namespaces.entry(&key.namespace);
+            let workloads = Arc::clone(shared.or_insert_with(|| Arc::new(Workloads::new(&self.client, &key.namespace))));
             let job = async move {
                 let service = (!tracked.is_releasing()).then_some(&key.name);
                 let result = workloads
-                    .examine(&target, service, ready, tracked.is_permitted)
+                    .examine(&target, service, ready, tracked.is_permitted, tracked.reading.as_ref())
                     .await;
                 tracked.read(result, now);
             };
@@ -246,7 +256,7 @@ impl Scaler {
             tracing::info!(export = %key, workload = %target, ?write, "scaling a workload");
 
             let workloads = Workloads::new(&self.client, &key.namespace);
-            let job = async move { tracked.written(workloads.write(&target, &reading, write).await, now) };
+            let job = async move { tracked.written(write, workloads.write(&target, &reading, write).await, now) };
             jobs.push(job.boxed());
         }
         run_all(jobs).await;
@@ -308,6 +318,7 @@ impl Scaler {
         };
         for key in self.measured.extract_if(.., |key| !records.contains_key(key)) {
             self.metrics.replica_floor.remove(&labels(&key));
+            self.metrics.missing_replicas.remove(&labels(&key));
         }
 
         let mut capacities = BTreeMap::new();
@@ -316,6 +327,8 @@ impl Scaler {
                 .replica_floor
                 .get_or_create_owned(&labels(key))
                 .set(memory.floor.into());
+            let missing = self.tracked.get(key).map_or(0, ScaledExport::missing_replicas);
+            self.metrics.missing_replicas.get_or_create_owned(&labels(key)).set(missing.into());
             self.measured.insert(key.clone());
             capacities.extend(
                 memory

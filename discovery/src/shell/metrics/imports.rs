@@ -37,7 +37,7 @@ fn encode_shares(snapshot: &Snapshot, encoder: &mut DescriptorEncoder<'_>) -> fm
 
     for (cluster, view) in &snapshot.clusters {
         metric
-            .encode_family(&[("cluster", cluster.as_str())])?
+            .encode_family(&[("cluster", cluster.as_str()), ("member", cluster.as_str())])?
             .encode_gauge(&gauge(view.steering.accepted_percent))?;
     }
     Ok(())
@@ -59,7 +59,7 @@ fn encode_endpoints(snapshot: &Snapshot, encoder: &mut DescriptorEncoder<'_>) ->
         let service = import.key.to_string();
         for (cluster, imported) in &import.clusters {
             metric
-                .encode_family(&[("service", service.as_str()), ("cluster", cluster.as_str())])?
+                .encode_family(&[("service", service.as_str()), ("cluster", cluster.as_str()), ("member", cluster.as_str())])?
                 .encode_gauge(&gauge(ready_pods(&imported.slices)))?;
         }
     }

@@ -46,15 +46,15 @@ pub(super) fn harm<'a>(
             _ if is_unknown => None,
             Rules::Failures => compat::harm(service, step.baseline, step.current, step.budgets.errors),
             Rules::AllAnswers => evidence::harm(service, step.baseline, step.current, step.budgets.errors),
-            Rules::MovedCalls => step
+            Rules::MovedCalls | Rules::PublicCalls => step
                 .harm_to_service(service)
                 .or_else(|| step.harm_to_caller(service)),
         };
 
         outcomes.or_else(|| match rules {
             Rules::Failures | Rules::AllAnswers => wrong_share(drain, service, now),
-            Rules::MovedCalls if !is_warm || step.is_rescue(service) => None,
-            Rules::MovedCalls => step
+            _ if !is_warm || step.is_rescue(service) => None,
+            Rules::MovedCalls | Rules::PublicCalls => step
                 .slowness(service)
                 .or_else(|| wrong_share(drain, service, now)),
         })
@@ -84,7 +84,7 @@ pub(super) fn unproven(drain: &Drain) -> BTreeSet<ServiceKey> {
     let [baseline, .., last] = drain.tallies.as_slice() else {
         return BTreeSet::new();
     };
-    let step = current_move(drain).filter(|_| drain.schedule.rules == Rules::MovedCalls);
+    let step = current_move(drain).filter(|_| drain.schedule.rules >= Rules::MovedCalls);
 
     let is_unproven = |service: &&ServiceKey| {
         let now = last.services.get(*service).copied().unwrap_or_default();

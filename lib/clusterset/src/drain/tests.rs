@@ -12,7 +12,7 @@ fn schedule(steps: &[u8]) -> Schedule {
         step_duration: Duration::from_secs(60),
         error_budget: "1%".parse().unwrap(),
         latency_budget: None,
-        rules: Rules::MovedCalls,
+        rules: Rules::PublicCalls,
     }
 }
 
@@ -28,6 +28,7 @@ fn drain(from_percent: u8, steps: &[u8]) -> Drain {
         staying: BTreeSet::new(),
         reported_ms: BTreeMap::new(),
         preparation: None,
+        public: Vec::new(),
         end: None,
     }
 }
@@ -58,6 +59,45 @@ fn rolls_back(mut drain: Drain, baseline: [u64; 3], step: [u64; 3]) -> bool {
     let has_rolled_back = matches!(drain.end, Some(End::RolledBack(_)));
     assert_eq!(drain.accepted_percent() == drain.from_percent, has_rolled_back);
     has_rolled_back
+}
+
+/// The seconds of the last step, and what it has not judged. `calls` gives those of `home` and `east` in 5 s, by the second of the step.
+fn last_step(usual: u64, calls: impl Fn(u64) -> [u64; 2]) -> (u64, String) {
+    let mut drain = drain(100, &[0]);
+    drain.public.push(PublicCalls::new(key("shop/public")));
+    let count = |drain: &mut Drain, cluster, calls, second: u64| {
+        let report = report(drain, "shop/gateway-public", [calls, 0, 0]);
+        drain.add_report(id(cluster), &report, second * 1_000);
+    };
+
+    (1..=12).for_each(|number| count(&mut drain, "home", usual, 5 * number));
+    drain.advance(60_000);
+
+    let end = (5..1_000).step_by(5).find(|second| {
+        let [home, east] = calls(*second);
+        count(&mut drain, "home", home, 60 + second);
+        count(&mut drain, "east", east, 60 + second);
+        *second >= 60 && !drain.awaits_public_calls((60 + second) * 1_000)
+    });
+    drain.advance((60 + end.unwrap()) * 1_000);
+    assert_eq!(drain.end, Some(End::Completed));
+
+    let unjudged = drain.public_waits(u64::MAX).first().map(ToString::to_string);
+    (end.unwrap(), unjudged.unwrap_or_default())
+}
+
+#[test]
+fn the_last_step_waits_for_public_calls() {
+    let after = |seconds, later| move |second| if second <= seconds { [100, 0] } else { later };
+
+    assert_eq!(last_step(0, |_| [0, 0]), (60, String::new()));
+    assert_eq!(last_step(100, after(0, [0, 100])), (60, String::new()));
+    assert_eq!(last_step(100, after(150, [5, 95])), (210, String::new()));
+
+    for (later, reason) in [([30, 70], "have reached home"), ([0, 0], "reach no other cluster")] {
+        let (seconds, unjudged) = last_step(100, after(150, later));
+        assert!(seconds == 660 && unjudged.contains(reason), "{seconds} s: {unjudged}");
+    }
 }
 
 #[test]

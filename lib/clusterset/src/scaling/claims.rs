@@ -42,8 +42,8 @@ impl Claims {
         self.minimum.map_or(workload.minimum(), |claim| claim.own)
     }
 
-    /// Gives up each value that someone else has changed. Returns whether one was lowered.
-    pub(super) fn observe(&mut self, workload: &Workload) -> bool {
+    /// Gives up each value that someone else has changed. It is the user's own value from now on.
+    pub(super) fn observe(&mut self, workload: &Workload) {
         // A user who raises the minimum wants the workload to run.
         if self
             .minimum
@@ -51,7 +51,8 @@ impl Claims {
         {
             self.keep_running();
         }
-        observe(&mut self.minimum, workload.minimum()) | observe(&mut self.running, workload.replicas.min(1))
+        observe(&mut self.minimum, workload.minimum());
+        observe(&mut self.running, workload.replicas.min(1));
     }
 
     /// The last write has succeeded.
@@ -105,21 +106,10 @@ fn change(claim: &mut Option<Claim>, from: u32, to: u32) {
     });
 }
 
-fn observe(claim: &mut Option<Claim>, value: u32) -> bool {
-    let Some(Claim {
-        own,
-        written,
-        unconfirmed,
-    }) = *claim
-    else {
-        return false;
-    };
-    let is_ours = value == written || Some(value) == unconfirmed;
-
-    *claim = (is_ours && value != own).then_some(Claim {
-        own,
-        written: value,
-        unconfirmed: None,
-    });
-    !is_ours && value < written
+fn observe(claim: &mut Option<Claim>, value: u32) {
+    claim.take_if(|claim| value == claim.own || (value != claim.written && Some(value) != claim.unconfirmed));
+    if let Some(claim) = claim {
+        claim.written = value;
+        claim.unconfirmed = None;
+    }
 }

@@ -1,15 +1,25 @@
-//! The floor under the replicas of one workload. It rises at once and falls late, so clusters that disagree only waste pods.
+//! The floor of one workload: the fewest replicas that it should have.
+//!
+//! **Problem.** An autoscaler adds pods only after the calls have come. A small standby fails these calls meanwhile.
+//!
+//! **Rule.** The *usual size* is the number of pods that the workload's own calls need. While another cluster is drained or has
+//! failed, this one *covers* it: the floor is the usual size plus a part of that cluster's pods. Otherwise it is the start of the
+//! range. The floor rises at once, and falls after five minutes, so clusters that disagree only waste pods. Like an autoscaler,
+//! Tombolo writes a needed floor again if someone lowers it. It takes back only what it has added.
+//!
+//! **Example.** `east` runs six pods, and `west` one. `east` fails, so `west` sets its floor to seven. A sync of the manifests resets
+//! `west` to one pod, and Tombolo writes seven again. Five minutes after `east` has returned, it writes one.
 
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
 use super::claims::Claims;
-use super::departures::Departures;
 use super::need::{PodDemand, ScaledService, Situation};
+use super::others::{Departures, FirstStarts};
 use super::request::Range;
 use super::size::{Growth, Peak};
-use super::workload::{Workload, Write};
+use super::workload::{START_MAX, Workload, Write};
 use crate::capacity::{Capacity, Constraint, REPLICAS_MAX};
 use crate::policy::prefers_cheapest;
 use crate::steering::ALL_PERCENT;
@@ -20,8 +30,8 @@ pub const RELEASE_AFTER: Duration = Duration::from_secs(300);
 /// The usual size stays for so long after a drain or failure. Otherwise clusters would cover each other's cover.
 const THAW_AFTER: Duration = Duration::from_secs(900);
 
-/// Pods that have never been ready count as failed after so long.
-const START_MAX: Duration = Duration::from_secs(60);
+/// A standby with at most so many pods loses all of them in ordinary rollouts and evictions.
+const SMALL_MAX: u32 = 2;
 
 /// What the next leading agent must know. It has no times: that agent begins each wait anew.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,9 +43,8 @@ pub struct Memory {
     pub floor: u32,
     /// The floor because of a drain or failure.
     pub cover: u32,
-    /// Whether someone has undone a write. No other follows while the floor needs one.
-    pub is_contested: bool,
     usual: Option<u32>,
+    /// Whether `usual` stays as it is, because the replicas may include a cover.
     is_frozen: bool,
     /// The pods that its own calls must need, although `usual` is frozen.
     grown: u32,
@@ -55,9 +64,12 @@ pub struct Memory {
 pub struct Floor {
     /// What must be stored.
     pub memory: Memory,
+    /// The pods that are needed now. The floor is higher while it waits for its release.
+    pub needed: u32,
     peak: Peak,
     growth: Growth,
     departures: Departures,
+    first_starts: FirstStarts,
     disturbed_at: Instant,
     needed_at: Instant,
     unready_since: Instant,
@@ -72,9 +84,11 @@ impl Floor {
 
         Self {
             memory,
+            needed: 0,
             peak,
             growth: Growth::default(),
             departures: Departures::default(),
+            first_starts: FirstStarts::default(),
             disturbed_at: now,
             needed_at: now,
             unready_since: now,
@@ -100,15 +114,18 @@ impl Floor {
             .map_or(range.max, |one| one.max.min(range.max));
         let min = range.min.min(max);
         let ready = service.own.ready_replicas();
-        self.memory.is_contested |= self.memory.claims.observe(workload);
+        let now = situation.now;
+        self.memory.claims.observe(workload);
         self.memory.kept = min;
-        self.count_proven(ready, workload, situation.now);
 
         let size = self.own_size(workload).clamp(min, REPLICAS_MAX);
-        let mut need = service.need(self.memory.usual.unwrap_or(size), max, situation);
-        self.cover_departures(&mut need, service, max, situation.now);
-        need.is_disturbed |= self.is_failing(ready);
-        self.measure_usual(size, workload, &need, situation.now);
+        let others = self.first_starts.started(&service.others, now);
+        let mut need = service.need(&others, self.memory.usual.unwrap_or(size), max, situation);
+        self.cover_departures(&mut need, service, max, now);
+        let is_failing = self.observe_failure(ready, workload, &need, now);
+        need.is_disturbed |= is_failing;
+
+        self.measure_usual(size, workload, &need, now);
         self.measure_growth(size, &need);
         let unscaled = ready.saturating_sub(workload.created);
         if !self.memory.is_frozen || (need.leaving_percent == 0 && unscaled < self.memory.unscaled) {
@@ -121,24 +138,23 @@ impl Floor {
         self.memory.cover = self.memory.cover.min(max);
         self.memory.floor = base.max(self.memory.cover);
 
+        // A user may stop the workload of a drained cluster.
+        let is_idle = need.leaving_percent == ALL_PERCENT && need.cover == 0;
+        self.needed = if is_idle { 0 } else { base.max(need.cover) };
+
+        let (limit, constraint) = self.growth.observe(workload, now).unwrap_or((max, Constraint::Range));
+        self.publish(ready, limit.min(max) + self.memory.unscaled, constraint, is_failing);
+        if workload.is_of_keda() {
+            return None;
+        }
+
         // A cluster that was the cheapest has calls until its autoscaler has removed their pods.
         let may_stop = !prefers_cheapest(&service.own.spec)
             || (workload.replicas <= workload.minimum() && need.usual_elsewhere > 0);
-
-        // A user may stop the workload of a drained cluster.
-        let is_idle = need.leaving_percent == ALL_PERCENT && need.cover == 0;
-        self.memory.is_contested &= !is_idle;
-        let needed = if is_idle { 0 } else { base.max(need.cover) };
-        let write = self.next_write(workload, needed, may_stop);
-
-        match self.growth.observe(workload, situation.now) {
-            _ if self.memory.is_contested => self.halt(ready),
-            Some((scheduled, constraint)) => {
-                self.publish(ready, scheduled.min(max) + self.memory.unscaled, constraint)
-            }
-            None => self.publish(ready, max + self.memory.unscaled, Constraint::Range),
-        }
-        write
+        let claims = &mut self.memory.claims;
+        claims
+            .raise(workload, self.needed)
+            .or_else(|| claims.lower(workload, self.memory.floor, may_stop))
     }
 
     /// The next write that takes back what Tombolo has added. None: nothing is left.
@@ -160,12 +176,6 @@ impl Floor {
         write
     }
 
-    /// An object of the workload was created anew. Its values do not come from a competing writer.
-    pub fn adopt(&mut self, workload: &Workload) {
-        self.memory.claims.observe(workload);
-        self.memory.is_contested = false;
-    }
-
     /// The last write has succeeded.
     pub fn confirm(&mut self) {
         self.memory.claims.confirm();
@@ -173,31 +183,33 @@ impl Floor {
 
     /// The workload cannot be scaled, so others must not count on more than its `ready` pods.
     pub fn halt(&mut self, ready: u32) {
-        self.publish(ready, ready, Constraint::Setup);
+        self.publish(ready, ready, Constraint::Setup, false);
     }
 
-    fn publish(&mut self, ready: u32, limit: u32, constraint: Constraint) {
+    fn publish(&mut self, ready: u32, limit: u32, constraint: Constraint, is_failing: bool) {
         self.memory.capacity = Some(Capacity {
             usual: self.memory.usual.unwrap_or(ready).max(self.memory.grown) + self.memory.unscaled,
             limit,
             constraint,
-            is_failing: constraint != Constraint::Setup && self.is_failing(ready),
+            is_failing,
+            deployer: None,
         });
     }
 
-    /// Calls spill over at the same share.
-    fn is_failing(&self, ready: u32) -> bool {
-        2 * ready < self.memory.proven
-    }
+    /// Whether more than half of the pods have failed. Calls spill over at the same share.
+    ///
+    /// A small standby and a workload that has never been ready get [`START_MAX`] for new pods. That time does not run while pods
+    /// wait for a node, or start for a cover.
+    fn observe_failure(&mut self, ready: u32, workload: &Workload, need: &PodDemand, now: Instant) -> bool {
+        let proven = self.memory.proven.max(ready).min(workload.replicas);
+        self.memory.proven = proven;
 
-    /// Pods that start for a cover may wait for nodes, so they get more time.
-    fn count_proven(&mut self, ready: u32, workload: &Workload, now: Instant) {
-        if ready > 0 || workload.replicas == 0 || self.memory.cover > 0 {
+        let must_run = workload.replicas > 0 && workload.unscheduled == 0 && self.memory.cover == 0;
+        if 2 * ready >= proven.max(must_run.into()) {
             self.unready_since = now;
+            return false;
         }
-        let overdue = u32::from(now >= self.unready_since + START_MAX);
-
-        self.memory.proven = self.memory.proven.max(ready).max(overdue).min(workload.replicas);
+        proven > SMALL_MAX.min(need.usual_elsewhere) || now >= self.unready_since + START_MAX
     }
 
     fn cover_departures(&mut self, need: &mut PodDemand, service: &ScaledService, max: u32, now: Instant) {
@@ -238,7 +250,8 @@ impl Floor {
         }
     }
 
-    /// The trouble of a small standby must not hide the growth of the primary. Its own floor ignores that growth, so it can shrink.
+    /// A primary still publishes its growth while it covers a standby. Otherwise the standby would later add too few pods. The
+    /// primary's own floor ignores that growth, so that its autoscaler can remove these pods again.
     fn measure_growth(&mut self, size: u32, need: &PodDemand) {
         let memory = &mut self.memory;
         if need.leaving_percent > 0 {
@@ -280,23 +293,5 @@ impl Floor {
             memory.cover = need.cover;
         }
         memory.cover = memory.cover.max(need.cover);
-    }
-
-    /// Only the pods that are `needed` now are added. So a user can stop a workload whose floor only waits for its release.
-    fn next_write(&mut self, workload: &Workload, needed: u32, may_stop: bool) -> Option<Write> {
-        let Memory {
-            claims,
-            floor,
-            is_contested,
-            ..
-        } = &mut self.memory;
-        *is_contested &= workload.minimum().min(workload.replicas) < *floor;
-        if *is_contested || workload.is_of_keda() {
-            return None;
-        }
-
-        claims
-            .raise(workload, needed)
-            .or_else(|| claims.lower(workload, *floor, may_stop))
     }
 }

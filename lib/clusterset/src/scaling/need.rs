@@ -45,33 +45,31 @@ pub struct Situation<'a> {
 
 /// What the clusterset asks of one workload.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct PodDemand {
+pub(super) struct PodDemand {
     /// The pods for a drain or a failure. 0: there is none that concerns it.
-    pub cover: u32,
+    pub(super) cover: u32,
     /// The pods with which the cheapest cluster begins. With only a few, rounding would keep the autoscalers from moving any.
-    pub for_price: u32,
+    pub(super) for_price: u32,
     /// Whether a drain or a failure moves calls of the service anywhere.
-    pub is_disturbed: bool,
+    pub(super) is_disturbed: bool,
     /// The share of its own calls that go elsewhere.
-    pub leaving_percent: u8,
+    pub(super) leaving_percent: u8,
     /// Whether `cover` may be too low. A cluster may turn out to be lost, or one without a capacity has removed its idle pods.
-    pub is_uncertain: bool,
+    pub(super) is_uncertain: bool,
     /// The usual pods of all clusters that could take its calls.
-    pub usual_elsewhere: u32,
+    pub(super) usual_elsewhere: u32,
     /// Those of them that are ready.
-    pub ready_elsewhere: u32,
+    pub(super) ready_elsewhere: u32,
 }
 
 impl ScaledService {
     /// The need of a workload with `usual` pods that may grow to `limit`.
     ///
     /// A full cluster still asks for its whole part, because only pending pods bring new nodes.
-    #[must_use]
-    pub fn need(&self, usual: u32, limit: u32, situation: &Situation<'_>) -> PodDemand {
+    pub(super) fn need(&self, others: &[&Export], usual: u32, limit: u32, situation: &Situation<'_>) -> PodDemand {
         let here = &self.own.cluster;
         let members: Vec<&ClusterView> = situation.snapshot.clusters.values().collect();
-        let others = self.others.iter().map(|record| &record.export);
-        let exports: Vec<&Export> = others.chain([&*self.own]).collect();
+        let exports = [others, &[&*self.own]].concat();
         let mut exporters = Exporters::new(&members, &exports, |by, to| self.may_import(by, to));
 
         for site in &mut exporters.sites {
@@ -128,6 +126,13 @@ impl ScaledService {
 }
 
 impl Situation<'_> {
+    /// Whether a drain or a loss sends the calls of another cluster elsewhere.
+    #[must_use]
+    pub fn has_moved_calls(&self) -> bool {
+        let mut others = self.snapshot.clusters.values().filter(|view| view.id != self.snapshot.cluster);
+        others.any(|view| view.steering.accepted_percent < ALL_PERCENT || self.losses.is_lost(&view.id, self.now))
+    }
+
     fn has_lost(&self, export: &Export) -> bool {
         self.losses.is_lost(&export.cluster, self.now)
             || self

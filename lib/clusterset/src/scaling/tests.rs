@@ -200,16 +200,35 @@ fn a_quota_lowers_the_limit_but_not_the_floor() {
 }
 
 #[test]
-fn the_value_of_another_writer_stays() {
-    for (written, is_contested) in [(1, true), (3, true), (9, false)] {
+fn a_needed_floor_is_written_again_and_returns_to_the_other_writer_s_value() {
+    use Write::Replicas;
+
+    for (written, again, back) in [
+        (1, &[Replicas(7)][..], &[Replicas(1)][..]),
+        (3, &[Replicas(9)], &[Replicas(3)]),
+        (20, &[Replicas(26)], &[Replicas(20)]),
+    ] {
         let mut stage = Stage::covering(1, None);
         stage.workload.replicas = written;
-        assert_eq!(stage.run(100), []);
-        assert_eq!(stage.floor.memory.is_contested, is_contested);
+        assert_eq!(stage.run(100).last(), again.last());
 
         stage.link = LinkState::Up;
-        assert_eq!(stage.run(400), []);
-        assert!(!stage.floor.memory.is_contested);
+        assert_eq!(stage.run(400), back);
+    }
+}
+
+#[test]
+fn a_short_gap_in_a_small_standby_is_no_failure() {
+    // Its pods, those of the other cluster, and the seconds until it fails.
+    for (pods, elsewhere, seconds) in [(1, 6, 60), (2, 2, 60), (3, 6, 1), (1, 0, 1)] {
+        let mut stage = Stage::new(pods, None);
+        stage.service.others = vec![Arc::new(sized("east", elsewhere, Some(30)))];
+        stage.ready_max = 0;
+
+        stage.run(seconds - 1);
+        assert!(!stage.capacity().is_failing);
+        stage.run(1);
+        assert!(stage.capacity().is_failing, "{pods} beside {elsewhere}");
     }
 }
 
@@ -288,11 +307,13 @@ fn pods_that_never_start_fail_after_a_minute() {
 }
 
 #[test]
-fn a_new_object_is_no_competing_writer() {
-    let mut stage = Stage::covering(1, None);
+fn pods_that_wait_for_a_node_have_not_failed() {
+    let mut stage = Stage::new(0, None);
+    stage.ready_max = 0;
     stage.workload.replicas = 1;
-    stage.floor.adopt(&stage.workload);
-    assert_eq!(stage.run(2), [Write::Replicas(7)]);
+    stage.workload.unscheduled = 1;
+    stage.run(300);
+    assert!(!stage.capacity().is_failing);
 }
 
 #[test]
@@ -325,15 +346,22 @@ fn a_drained_workload_may_stop_below_its_range() {
 }
 
 #[test]
-fn a_standby_wakes_for_failed_pods_that_tombolo_does_not_scale() {
-    let mut stage = Stage::new(0, None);
-    let mut east = sized("east", 3, None);
-    for pod in &mut east.export.slices[0].endpoints {
-        pod.readiness = crate::Readiness::NotReady;
-    }
+fn a_standby_wakes_for_failed_pods_that_tombolo_does_not_scale_but_not_for_a_first_rollout() {
+    // The pods that were ready before, and the seconds until the standby wakes.
+    for (ready, seconds) in [(3, 1), (0, 61)] {
+        let mut stage = Stage::new(0, None);
+        stage.service.others = vec![Arc::new(sized("east", ready, None))];
+        stage.run(1);
 
-    stage.service.others = vec![Arc::new(east)];
-    assert_eq!(stage.run(2), [Write::Replicas(3)]);
+        let mut east = sized("east", 3, None);
+        for pod in &mut east.export.slices[0].endpoints {
+            pod.readiness = crate::Readiness::NotReady;
+        }
+        stage.service.others = vec![Arc::new(east)];
+
+        assert_eq!(stage.run(seconds - 1), []);
+        assert_eq!(stage.run(1), [Write::Replicas(3)]);
+    }
 }
 
 #[test]

@@ -1,5 +1,10 @@
 //! A Deployment with its autoscaler, and the two fields that Tombolo writes.
 
+use std::time::Duration;
+
+/// New pods count as failed if none is ready after so long.
+pub(super) const START_MAX: Duration = Duration::from_secs(60);
+
 /// The state of a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Workload {

@@ -37,6 +37,8 @@ pub struct Identity {
     pub cluster: String,
     /// Version of the build.
     pub version: String,
+    /// The cluster again. Many collectors replace the label `cluster` with their own.
+    pub member: String,
 }
 
 impl Identity {
@@ -45,6 +47,7 @@ impl Identity {
         Identity {
             role: role.to_owned(),
             cluster: cluster.to_owned(),
+            member: cluster.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }
@@ -99,7 +102,7 @@ pub fn init(identity: &Identity) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// A registry with `tombolo_build_info`, whose labels are role, cluster and version, and with the usage of this process.
+/// A registry with `tombolo_build_info`, whose labels are those of `identity`, and with the usage of this process.
 pub fn registry(identity: Identity) -> Registry {
     let mut registry = Registry::default();
     registry.register(
@@ -168,12 +171,13 @@ mod tests {
         let identity = Identity {
             role: "dns".into(),
             cluster: "c1".into(),
+            member: "c1".into(),
             version: "0.1.0".into(),
         };
         let registry = registry(identity);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
-        let line = r#"tombolo_build_info{role="dns",cluster="c1",version="0.1.0"} 1"#;
+        let line = r#"tombolo_build_info{role="dns",cluster="c1",version="0.1.0",member="c1"} 1"#;
         assert!(text.contains(line), "{text}");
     }
 }

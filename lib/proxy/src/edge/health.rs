@@ -9,6 +9,7 @@ use tombolo_traffic::Request;
 use super::Edge;
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
+use crate::outbound::routing::edge_port;
 use crate::telemetry::{DrainedCluster, JudgedCall, JudgedService};
 
 impl Edge {
@@ -28,7 +29,11 @@ impl Edge {
             .filter(|active| active.stops_cluster);
 
         let drilled = drill.as_ref().map(|active| &active.drill.target);
-        let backends = served.gateway.backends().map(|(_, backend)| &backend.service);
+        let backends = served.gateway.backends().map(|(listener, backend)| {
+            let port = edge_port(&snapshot, backend, served.gateway.is_of_istio(), listener.port);
+            (port.scope, port.service)
+        });
+        let backends = Vec::from_iter(backends);
         let link = |cluster: &ClusterId| {
             upstream
                 .links
@@ -38,9 +43,9 @@ impl Edge {
                 .unwrap_or_default()
         };
 
-        let mut answer = match wants_traffic(&snapshot, drilled, gateway, backends, link) {
+        let mut answer = match wants_traffic(&snapshot, drilled, gateway, &backends, link) {
             true => answer::plain(200, "ok\n".into()),
-            false => answer::plain(503, "drained\n".into()),
+            false => answer::plain(503, "drained, or no backend can be reached\n".into()),
         };
         answer.head.headers.set("cache-control", "no-store");
         Some(answer)

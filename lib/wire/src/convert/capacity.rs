@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::capacity::{Capacity, Constraint, Pace, REPLICAS_MAX};
+use tombolo_clusterset::capacity::{Capacity, Constraint, Deployer, Pace, REPLICAS_MAX};
 use tombolo_clusterset::drain::{Preparation, WAITS_MAX, Wait};
 use tombolo_clusterset::snapshot::INGRESSES_MAX;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use super::{InvalidField, check_count, cluster_id, service_key};
 use crate::v1;
-use crate::v1::capacity::Constraint as SentConstraint;
+use crate::v1::capacity::{Constraint as SentConstraint, Deployer as SentDeployer};
 
 impl From<Capacity> for v1::Capacity {
     fn from(capacity: Capacity) -> Self {
@@ -19,7 +19,17 @@ impl From<Capacity> for v1::Capacity {
             Constraint::Nodes => SentConstraint::Nodes,
             Constraint::Setup => SentConstraint::Setup,
         };
+        let deployer = match capacity.deployer {
+            None => SentDeployer::None,
+            Some(Deployer::Helm) => SentDeployer::Helm,
+            Some(Deployer::ArgoCd) => SentDeployer::ArgoCd,
+            Some(Deployer::Flux) => SentDeployer::Flux,
+            Some(Deployer::Kubectl) => SentDeployer::Kubectl,
+            Some(Deployer::Other) => SentDeployer::Other,
+        };
+
         Self {
+            deployer: deployer.into(),
             usual: capacity.usual,
             limit: capacity.limit,
             constraint: constraint.into(),
@@ -41,6 +51,14 @@ impl From<v1::Capacity> for Capacity {
                 Ok(SentConstraint::Setup) | Err(_) => Constraint::Setup,
             },
             is_failing: sent.is_failing,
+            deployer: match SentDeployer::try_from(sent.deployer) {
+                Ok(SentDeployer::None) => None,
+                Ok(SentDeployer::Helm) => Some(Deployer::Helm),
+                Ok(SentDeployer::ArgoCd) => Some(Deployer::ArgoCd),
+                Ok(SentDeployer::Flux) => Some(Deployer::Flux),
+                Ok(SentDeployer::Kubectl) => Some(Deployer::Kubectl),
+                Ok(SentDeployer::Other) | Err(_) => Some(Deployer::Other),
+            },
         }
     }
 }

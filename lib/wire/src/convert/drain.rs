@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::drain::{Drain, End, Rules, Schedule};
+use tombolo_clusterset::drain::{Drain, End, PublicCalls, Rules, Schedule};
 use tombolo_clusterset::evidence::Tally;
 use tombolo_clusterset::share::Share;
 
 use super::evidence::{number_messages, numbers};
 use super::steering::percent;
-use super::{InvalidField, cluster_id, required};
+use super::{InvalidField, cluster_id, required, service_key};
 use crate::v1;
 use crate::v1::drain::State;
 
@@ -21,6 +21,7 @@ impl From<&Schedule> for v1::DrainSchedule {
             error_budget: schedule.error_budget.steps(),
             judges_all_answers: schedule.rules >= Rules::AllAnswers,
             judges_moved_calls: schedule.rules >= Rules::MovedCalls,
+            awaits_public_calls: schedule.rules >= Rules::PublicCalls,
             latency_budget_ms: schedule
                 .latency_budget
                 .map(|budget| u64::try_from(budget.as_millis()).unwrap_or(u64::MAX)),
@@ -39,6 +40,7 @@ impl TryFrom<&v1::DrainSchedule> for Schedule {
                 .ok_or_else(|| InvalidField::new("error_budget", "is more than 100 %"))?,
             latency_budget: sent.latency_budget_ms.map(Duration::from_millis),
             rules: match (sent.judges_moved_calls, sent.judges_all_answers) {
+                _ if sent.awaits_public_calls => Rules::PublicCalls,
                 (true, _) => Rules::MovedCalls,
                 (false, true) => Rules::AllAnswers,
                 (false, false) => Rules::Failures,
@@ -68,6 +70,7 @@ impl From<&Drain> for v1::Drain {
             state: state.into(),
             reason: reason.to_owned(),
             preparation: drain.preparation.as_ref().map(Into::into),
+            public_calls: drain.public.iter().map(Into::into).collect(),
         }
     }
 }
@@ -95,6 +98,7 @@ impl TryFrom<&v1::Drain> for Drain {
                 .collect::<Result<_, _>>()?,
             reported_ms: numbers("reported", &sent.reported)?,
             preparation: sent.preparation.as_ref().map(TryInto::try_into).transpose()?,
+            public: sent.public_calls.iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             end: match State::try_from(sent.state) {
                 Ok(State::Running) => None,
                 Ok(State::Completed) => Some(End::Completed),
@@ -102,6 +106,29 @@ impl TryFrom<&v1::Drain> for Drain {
                 Ok(State::Cancelled) => Some(End::Cancelled),
                 Err(unknown) => return Err(InvalidField::new("state", unknown.to_string())),
             },
+        })
+    }
+}
+
+impl From<&PublicCalls> for v1::PublicCalls {
+    fn from(calls: &PublicCalls) -> Self {
+        Self {
+            gateway: Some((&calls.gateway).into()),
+            baseline: calls.baseline,
+            arrived_unix_ms: calls.arrived_ms,
+            elsewhere: calls.elsewhere,
+        }
+    }
+}
+
+impl TryFrom<&v1::PublicCalls> for PublicCalls {
+    type Error = InvalidField;
+    fn try_from(sent: &v1::PublicCalls) -> Result<Self, InvalidField> {
+        Ok(Self {
+            gateway: service_key("public_calls.gateway", sent.gateway.as_ref())?,
+            baseline: sent.baseline,
+            arrived_ms: sent.arrived_unix_ms,
+            elsewhere: sent.elsewhere,
         })
     }
 }

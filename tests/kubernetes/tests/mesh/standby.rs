@@ -2,6 +2,7 @@
 //! those of the manual.
 
 mod drain;
+mod gitops;
 mod load;
 mod loss;
 mod price;

@@ -1,4 +1,5 @@
-//! A run in which three clusters scale one service, through partitions, restarts, drains and lost brokers.
+//! A run in which three clusters scale one service, through partitions, restarts, drains and lost brokers. A second writer
+//! resets the replicas now and then.
 
 mod deployment;
 
@@ -16,6 +17,12 @@ const FAULT_SECONDS: u32 = 120;
 
 /// The time in which the others must cover a lost cluster.
 const COVER_SECONDS: u32 = 30;
+
+/// The time in which a floor that someone has undone must be back. A write can fail several times.
+const REWRITE_SECONDS: u32 = 15;
+
+/// The chance of a sync of the manifests in each second and cluster.
+const SYNC_CHANCE: f64 = 0.05;
 
 /// A broker may still commit the first try of a repeated call for so long. That would bring a drain or confinement back.
 const LATE_CALL_SECONDS: u32 = 10;
@@ -43,6 +50,11 @@ impl World {
             if self.env.rng.random_bool(0.1) {
                 self.operator
                     .steer(&self.clusters(), &fixture::keys()[0], &mut self.env);
+            }
+            for one in &mut all {
+                if self.env.rng.random_bool(SYNC_CHANCE) {
+                    one.sync(&mut self.env.rng);
+                }
             }
             self.scale_for_a_second(&mut all)?;
         }
@@ -77,11 +89,11 @@ impl World {
         self.gateways[0].crash(&mut self.env);
         (0..COVER_SECONDS).try_for_each(|_| self.scale_for_a_second(all))?;
 
-        let [primary, one, other] = &*all;
-        let wanted = (primary.own + one.own + other.own).min(one.range.max + other.range.max);
-        if one.workload.replicas + other.workload.replicas != wanted {
-            return Err(self.violation("a loss is covered", format!("{primary}; {one}; {other}")));
-        }
+        self.check_cover(all, "a loss is covered")?;
+
+        all.iter_mut().for_each(|one| one.sync(&mut self.env.rng));
+        (0..REWRITE_SECONDS).try_for_each(|_| self.scale_for_a_second(all))?;
+        self.check_cover(all, "a sync ends no cover")?;
 
         self.agents[1..]
             .iter_mut()
@@ -94,6 +106,15 @@ impl World {
             .iter_mut()
             .for_each(|agent| agent.start(&mut self.env));
         self.gateways[0].start(&mut self.env);
+        Ok(())
+    }
+
+    fn check_cover(&self, all: &[Deployment; 3], invariant: &'static str) -> Result<(), Violation> {
+        let [primary, one, other] = all;
+        let wanted = (primary.own + one.own + other.own).min(one.range.max + other.range.max);
+        if one.workload.replicas + other.workload.replicas != wanted {
+            return Err(self.violation(invariant, format!("{primary}; {one}; {other}")));
+        }
         Ok(())
     }
 

@@ -9,30 +9,50 @@ use crate::shell::cluster::Cluster;
 use crate::shell::error::{Error, is_forbidden};
 use crate::shell::list;
 
+/// The brokers in one Kubernetes cluster.
+#[derive(Debug)]
+pub struct Placements(Vec<(String, Placement)>);
+
 /// Where a broker runs. Each namespace has its own group.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Placement {
     namespace: String,
     node: String,
 }
 
-/// A node with most brokers of a group. None also if the cluster has no brokers, or the caller may not list its pods.
-///
-/// # Errors
-/// If the API server does not answer.
-pub async fn node_of_majority(cluster: &Cluster) -> Result<Option<String>, Error> {
-    let brokers = ListParams::default().labels_from(&Selector::from_iter(group_labels()));
-    let read = |pod: Pod| {
-        Some(Placement {
-            namespace: pod.metadata.namespace?,
-            node: pod.spec?.node_name?,
-        })
-    };
+impl Placements {
+    /// Empty also if the caller may not list the pods.
+    ///
+    /// # Errors
+    /// If the API server does not answer.
+    pub async fn read(cluster: &Cluster) -> Result<Self, Error> {
+        let brokers = ListParams::default().labels_from(&Selector::from_iter(group_labels()));
+        let read = |pod: Pod| {
+            let placement = Placement {
+                namespace: pod.metadata.namespace?,
+                node: pod.spec?.node_name?,
+            };
+            Some((pod.metadata.name?, placement))
+        };
 
-    match list::all(&Api::all(cluster.client()), brokers, read).await {
-        Ok(all) => Ok(majority(&all).map(|found| found.node.clone())),
-        Err(error) if is_forbidden(&error) => Ok(None),
-        Err(error) => Err(Error::api("list the pods of the brokers", &error)),
+        match list::all(&Api::all(cluster.client()), brokers, read).await {
+            Ok(all) => Ok(Self(all)),
+            Err(error) if is_forbidden(&error) => Ok(Self(Vec::new())),
+            Err(error) => Err(Error::api("list the pods of the brokers", &error)),
+        }
+    }
+
+    /// The names of their pods.
+    #[must_use]
+    pub fn pods(&self) -> Vec<String> {
+        self.0.iter().map(|(pod, _)| pod.clone()).collect()
+    }
+
+    /// A node with most brokers of a group.
+    #[must_use]
+    pub fn node_of_majority(&self) -> Option<String> {
+        let all = Vec::from_iter(self.0.iter().map(|(_, placement)| placement.clone()));
+        majority(&all).map(|found| found.node.clone())
     }
 }
 

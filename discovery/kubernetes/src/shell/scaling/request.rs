@@ -6,9 +6,7 @@ use kube::api::PatchParams;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
-
-/// It differs from that of the other writes, so that neither removes the other's conditions.
-const FIELD_MANAGER: &str = "tombolo-scaler";
+use crate::scaling::FIELD_MANAGER;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -5,26 +5,29 @@ use std::time::Instant;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::api::{ListParams, Patch, PatchParams};
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 use tombolo_clusterset::scaling::{Floor, Memory, Target, Write};
 use tombolo_clusterset::{Namespace, ServiceName};
 
 use super::request::{patch_params, request};
 use crate::failure::Failure;
-use crate::scaling::{Problem, Reading, check_unscaled, deployment_of};
+use crate::scaling::{Manager, Problem, Reading, check_unscaled, deployment_of, without_own_entry};
 
 /// Two writes take everything back. The others are for conflicts with the controllers of Kubernetes.
 const RELEASE_WRITES_MAX: usize = 10;
 
-/// The workloads of one namespace.
+/// The workloads of one namespace. It lists the autoscalers only once, so use it for one round.
 #[derive(Debug)]
 pub struct Workloads {
     autoscalers: Api<HorizontalPodAutoscaler>,
     deployments: Api<Deployment>,
     pods: Api<Pod>,
     services: Api<Service>,
+    listed: OnceCell<Vec<HorizontalPodAutoscaler>>,
 }
 
 impl Workloads {
@@ -36,6 +39,7 @@ impl Workloads {
             deployments: Api::namespaced(client.clone(), namespace.as_str()),
             services: Api::namespaced(client.clone(), namespace.as_str()),
             pods: Api::namespaced(client.clone(), namespace.as_str()),
+            listed: OnceCell::new(),
         }
     }
 
@@ -74,6 +78,7 @@ impl Workloads {
         service: Option<&ServiceName>,
         ready: u32,
         is_permitted: bool,
+        before: Option<&Reading>,
     ) -> Result<Reading, Problem> {
         let mut reading = self.read(target).await?;
 
@@ -94,6 +99,12 @@ impl Workloads {
             }
         }
 
+        reading.replicas_manager = match before {
+            Some(before) if before.scale_version == reading.scale_version => before.replicas_manager.clone(),
+            _ if reading.workload.is_of_keda() => None,
+            _ => self.replicas_manager(&reading).await,
+        };
+
         if let Some(selector) = &reading.selector
             && ready < reading.workload.created
         {
@@ -113,25 +124,73 @@ impl Workloads {
         reading: &Reading,
         write: Write,
     ) -> Result<(), Problem> {
-        let deployment = Target::Deployment(reading.deployment.clone());
-        let (object, version, spec) = match write {
-            Write::Minimum(count) => (target, &reading.autoscaler_version, json!({"minReplicas": count})),
-            Write::Replicas(count) => (&deployment, &reading.scale_version, json!({"replicas": count})),
+        match (write, target) {
+            (Write::Minimum(count), Target::Hpa(name)) => {
+                let metadata = json!({"resourceVersion": reading.autoscaler_version});
+                let patch = Patch::Merge(json!({"metadata": metadata, "spec": {"minReplicas": count}}));
+                let hpa = about(target, self.autoscalers.patch(name, &patch_params(), &patch)).await?;
+                self.give_up_minimum(hpa, &reading.autoscaler_entries).await;
+                Ok(())
+            }
+            (Write::Replicas(count) | Write::Minimum(count), _) => {
+                let metadata = json!({"resourceVersion": reading.scale_version});
+                let change = json!({"metadata": metadata, "spec": {"replicas": count}});
+                self.patch(&Target::Deployment(reading.deployment.clone()), patch_params(), change).await
+            }
+        }
+    }
+
+    /// Stops being a field manager of `hpa`, and returns its newest version. After a failure, the next reading tries again.
+    ///
+    /// `/scale` has no such way, so Tombolo remains the manager of a Deployment's replicas.
+    async fn give_up_minimum(&self, hpa: HorizontalPodAutoscaler, before: &[ManagedFieldsEntry]) -> HorizontalPodAutoscaler {
+        let Some(entries) = without_own_entry(hpa.managed_fields(), before) else {
+            return hpa;
+        };
+        let name = hpa.name_any();
+        let patch = Patch::Merge(json!({"metadata": {"resourceVersion": hpa.resource_version(), "managedFields": entries}}));
+
+        let changed = request(self.autoscalers.patch(&name, &patch_params(), &patch)).await;
+        changed.unwrap_or_else(|failure| {
+            tracing::info!(hpa = name, %failure, "Tombolo still manages minReplicas; retrying");
+            hpa
+        })
+    }
+
+    /// `/scale` shows no field managers. But it refuses the dry run of an apply with their names.
+    async fn replicas_manager(&self, reading: &Reading) -> Option<Manager> {
+        let patch = Patch::Apply(json!({
+            "apiVersion": "autoscaling/v1", "kind": "Scale",
+            "metadata": {"name": reading.deployment},
+            "spec": {"replicas": reading.workload.replicas + 1},
+        }));
+        let causes = async {
+            match self.deployments.patch_scale(&reading.deployment, &patch_params().dry_run(), &patch).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => Ok(status.details.map(|details| details.causes)),
+                other => other.map(|_| None),
+            }
         };
 
-        let change = json!({"metadata": {"resourceVersion": version}, "spec": spec});
-        self.patch(object, patch_params(), change).await
+        let causes = request(causes).await.inspect_err(|failure| {
+            tracing::info!(deployment = reading.deployment, %failure, "cannot find the managers of the replicas");
+        });
+        let mut causes = causes.ok().flatten()?.into_iter();
+        causes.find_map(|cause| Manager::of_conflict(&cause.message, &reading.workload))
     }
 
     async fn read(&self, target: &Target) -> Result<Reading, Problem> {
         let (name, hpa) = match target {
             Target::Hpa(name) => {
                 let hpa = about(target, self.autoscalers.get(name)).await?;
-                (deployment_of(&hpa)?, Some(hpa))
+                let entries = hpa.managed_fields().to_vec();
+                (deployment_of(&hpa)?, Some(self.give_up_minimum(hpa, &entries).await))
             }
             Target::Deployment(name) => {
-                let all = about(target, self.autoscalers.list(&ListParams::default().match_any())).await?;
-                check_unscaled(name, &all.items)?;
+                let list = || async {
+                    let listed = about(target, self.autoscalers.list(&ListParams::default().match_any())).await;
+                    listed.map(|all| all.items)
+                };
+                check_unscaled(name, self.listed.get_or_try_init(list).await?)?;
                 (name.clone(), None)
             }
         };

@@ -24,7 +24,7 @@ fn a_drain_prepares_the_standby_and_moves_public_traffic() {
         .in_each(|cluster| Ok(open_gateway(cluster)))
         .expect("both have a Gateway");
     let config = NamedTempFile::new().expect("a file");
-    let (_haproxy, front) = start_haproxy(&gateways, &config);
+    let (_haproxy, front) = start_haproxy(&gateways, "1s", &config);
     let load = Load::start(&front, &[]);
     load.await_served_by("c1");
 
@@ -144,8 +144,8 @@ fn mean_ms(calls: &[Call]) -> u128 {
     calls.iter().map(|call| call.took_ms).sum::<u128>() / calls.len() as u128
 }
 
-/// It retries nothing. Returns its address too.
-fn start_haproxy(gateways: &[String], config: &NamedTempFile) -> (Running, String) {
+/// It retries nothing, and needs three failed probes. Returns its address too.
+pub(super) fn start_haproxy(gateways: &[String], probe_every: &str, config: &NamedTempFile) -> (Running, String) {
     let front = free_address([127, 0, 0, 1].into());
     let text = format!(
         "global
@@ -158,8 +158,8 @@ fn start_haproxy(gateways: &[String], config: &NamedTempFile) -> (Running, Strin
            timeout client 1h
            timeout server 10s
            option httpchk GET /tombolo-health
-           server c1 {} check inter 1s
-           server c2 {} check inter 1s backup\n",
+           server c1 {} check inter {probe_every}
+           server c2 {} check inter {probe_every} backup\n",
         gateways[0], gateways[1]
     );
     fs::write(config, text).expect("written");

@@ -36,9 +36,6 @@ fn floors_follow_failures_and_return() {
     await_condition(two, "floor 7");
     await_field(two, "hpa", ".spec.minReplicas", "7");
     kubectl(two, r#"patch hpa/checkout --patch={"spec":{"minReplicas":1}}"#);
-    await_condition(two, "CompetingWriter");
-    assert_eq!(field(two, "hpa", ".spec.minReplicas"), "1");
-    apply(two, &manifest(PAGE, "ServiceExport").replace("1-30", "1-29"));
     await_field(two, "hpa", ".spec.minReplicas", "7");
     kubectl(one, &format!("taint nodes --all {NOTICE}-"));
 

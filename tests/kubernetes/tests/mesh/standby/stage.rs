@@ -21,15 +21,20 @@ impl Stage {
     pub(super) fn start(options: &str) -> Self {
         let image =
             program_image("docker.io/library/queue:test", &load::program(), &[]).expect("the image is built");
-        let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns().apart());
-        let (testbed, installation) = start_joined(&specs, options);
+        let stage = Self::without_application(options);
 
-        for (cluster, pods) in testbed.clusters().iter().zip([6, 1]) {
+        for (cluster, pods) in stage.clusters().into_iter().zip([6, 1]) {
             cluster.load_image(&image).expect("the image is loaded");
             deploy(cluster);
             apply(cluster, PLAIN_EXPORT);
             scale(cluster, pods);
         }
+        stage
+    }
+
+    pub(super) fn without_application(options: &str) -> Self {
+        let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns().apart());
+        let (testbed, installation) = start_joined(&specs, options);
         Self {
             testbed,
             installation,

@@ -89,6 +89,14 @@ impl Deployment {
         self.workload == self.original && self.stored.floor == self.range.min
     }
 
+    /// A tool applies the unchanged manifests. Those with an autoscaler may have `replicas` too.
+    pub(super) fn sync(&mut self, rng: &mut StdRng) {
+        self.workload.autoscaler = self.original.autoscaler;
+        if self.original.autoscaler.is_none() || rng.random_bool(0.5) {
+            self.workload.replicas = self.original.replicas;
+        }
+    }
+
     pub(super) fn step(&mut self, agent: &mut Agent, gateway: &Gateway, env: &mut Environment) {
         self.run_kubernetes();
         agent.apply(self.manifests.clone(), env);
