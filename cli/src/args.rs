@@ -276,6 +276,9 @@ pub(crate) enum Command {
     /// Serve one pod as a child of the node agent
     #[command(hide = true)]
     NodeProxy { files: PathBuf },
+    /// Run the node agent, and start it again after a crash
+    #[command(hide = true)]
+    KeepRunning { arguments: Vec<std::ffi::OsString> },
     /// Take all pods out of node mode, before Helm removes it from the installation in this namespace
     #[command(hide = true)]
     ReleasePods {

@@ -52,6 +52,8 @@ gateway:
   service: LoadBalancer
   # TCP flows take TLS with HTTP/2 over TCP, and UDP flows take QUIC. With one protocol only, all flows take that.
   protocols: [UDP, TCP]
+  # Whether a ValidatingAdmissionPolicy refuses a change of `protocols` by client-side apply, which would lose a port.
+  protocolsPolicy: true
   # How fast gateways ping while calls wait. lan adapts to any network. wan sends fewer pings, and new flows fail over within 2 s, not 0.4 s.
   profile: lan
   # How long a stopping gateway still accepts connections: 7 to 600. For load balancers that drop old pods late.

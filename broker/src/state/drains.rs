@@ -29,7 +29,9 @@ impl State {
         let ends_ms = drain.step_ends_ms();
         let times = [ends_ms, ends_ms.saturating_add(LEASE_GRACE_MS)];
         let of_pods = drain.awaits_pods().then(|| drain.preparation_ends_ms());
-        let of_public_calls = drain.awaits_public_calls(self.clock_ms).then(|| drain.public_wait_ends_ms());
+        let of_public_calls = drain
+            .awaits_public_calls(self.clock_ms)
+            .then(|| drain.public_wait_ends_ms());
         times
             .into_iter()
             .chain(of_pods)
@@ -78,7 +80,9 @@ impl State {
             })
         };
 
-        let own = views().filter(|view| view.id == *cluster).flat_map(|view| &view.ingresses);
+        let own = views()
+            .filter(|view| view.id == *cluster)
+            .flat_map(|view| &view.ingresses);
         own.filter(is_shared).cloned().map(PublicCalls::new).collect()
     }
 

@@ -49,6 +49,7 @@ impl Command {
             Self::EdgeController(threads) | Self::NodeAgent { threads, .. } => {
                 (Duty::Control, threads.workers())
             }
+            Self::KeepRunning { .. } => (Duty::Control, Some(1)),
             _ => (Duty::Control, None),
         }
     }

@@ -44,7 +44,7 @@ pub(crate) async fn run(args: Capture) -> Result<()> {
 
 fn waiting() {
     eprint_line(&format!(
-        "the pod waits for the node agent of its node; {FIND_AGENTS}"
+        "the pod waits for the node agent of its node; see the events of the pod, or {FIND_AGENTS}"
     ));
 }
 

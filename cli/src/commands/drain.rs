@@ -237,7 +237,8 @@ impl DrainTarget {
             let cut_off = stragglers::sidecars(&self.view.observed).await;
             remainder.unheard_sidecars = cut_off.into_iter().map(|sidecar| sidecar.name).collect();
 
-            has_succeeded = self.close_after.is_none() || (remainder.is_empty() && outcome.unjudged.is_empty());
+            has_succeeded =
+                self.close_after.is_none() || (remainder.is_empty() && outcome.unjudged.is_empty());
             outcome.remainder = Some(remainder);
         }
 

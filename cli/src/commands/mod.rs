@@ -126,6 +126,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         } => roles::node_mode::agent(namespaces, admin, node).await?,
         #[cfg(target_os = "linux")]
         Command::NodeProxy { files } => roles::node_mode::proxy(&files).await?,
+        #[cfg(target_os = "linux")]
+        Command::KeepRunning { arguments } => return roles::node_mode::keep_running(&arguments).await,
         Command::ReleasePods { namespace, cancel } => {
             kubernetes::leave::release_pods(&namespace, cancel).await?
         }
@@ -149,7 +151,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         #[cfg(target_os = "linux")]
         Command::Capture(args) => capture::run(args).await?,
         #[cfg(not(target_os = "linux"))]
-        Command::Capture(_) | Command::NodeAgent { .. } | Command::NodeProxy { .. } => roles::check_linux()?,
+        Command::Capture(_)
+        | Command::NodeAgent { .. }
+        | Command::NodeProxy { .. }
+        | Command::KeepRunning { .. } => roles::check_linux()?,
         Command::AwaitExit { port, seconds } => await_exit::run(port, seconds).await?,
         Command::Probe(args) => return kubernetes::probe::run(args).await,
         Command::Evict { cluster, yes } => leave::evict(&target, &cluster, yes).await?,

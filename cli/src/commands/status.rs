@@ -19,7 +19,6 @@ use serde::Serialize;
 use tokio::time::timeout;
 use tombolo_clusterset::Drill;
 use tombolo_clusterset::drain::Drain;
-use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_daemon::address::HostPort;
 use tombolo_dashboard::RiskItem;
 use tombolo_wire::v1;

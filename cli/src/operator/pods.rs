@@ -85,7 +85,11 @@ async fn survey(args: &Clusters, context: &str) -> Result<ObservedCluster> {
         is_warning: true,
     });
     first.inspect.problems.extend(crowded);
-    Ok(ObservedCluster { pods, brokers: placements.pods(), ..first })
+    Ok(ObservedCluster {
+        pods,
+        brokers: placements.pods(),
+        ..first
+    })
 }
 
 async fn survey_pod(

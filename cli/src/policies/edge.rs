@@ -203,6 +203,9 @@ impl EdgeQuery<'_> {
             )
         })?;
         if let Some(rule) = rule {
+            if let Some(reason) = gateway.missing_policy(rule, policies) {
+                return Err(denied(500, rule.object.to_string(), &reason));
+            }
             self.pass(&policies.of_route(&rule.object), &request, passage)?;
         }
         Ok(request)

@@ -1,20 +1,26 @@
 //! The node agent in node mode, and its proxies.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use tombolo_clusterset::node_mode::RETIREMENT_MAX;
 use tombolo_daemon::startup::Startup;
-use tombolo_node_agent::node_mode::{self, isolation};
+use tombolo_daemon::telemetry::{self, Identity};
+use tombolo_node_agent::node_mode::{self, Metrics, isolation, keeper};
 use tombolo_sidecar::pod::PodConfig;
 
 pub(crate) async fn agent(namespaces: PathBuf, admin: SocketAddr, node: String) -> Result<()> {
+    keeper::enter()?;
+
     super::run_with_grace("node-agent", "", RETIREMENT_MAX, |seams, shutdown| async move {
         let listener = seams.network.listen(admin).await;
         let listener = listener.with_context(|| format!("cannot listen at --admin {admin}"))?;
-        let startup = Startup::new("node-agent", "");
+        let mut startup = Startup::new("node-agent", "");
+        let metrics = Metrics::new(startup.registry());
         let ready = startup.block("proxies");
         let supervisor = startup.supervise(
             listener,
@@ -24,11 +30,16 @@ pub(crate) async fn agent(namespaces: PathBuf, admin: SocketAddr, node: String) 
         );
 
         tokio::select! {
-            ended = node_mode::run(&namespaces, node, ready, seams, shutdown) => anyhow::Ok(ended?),
+            ended = node_mode::run(&namespaces, node, ready, metrics, seams, shutdown) => anyhow::Ok(ended?),
             ended = supervisor.run_until_shutdown() => Ok(ended.map(drop)?),
         }
     })
     .await
+}
+
+pub(crate) async fn keep_running(arguments: &[OsString]) -> Result<ExitCode> {
+    telemetry::init(&Identity::new("node-agent", ""))?;
+    Ok(keeper::run(arguments).await?)
 }
 
 pub(crate) async fn proxy(files: &Path) -> Result<()> {

@@ -32,13 +32,38 @@ groups:
         expr: |-
           (sum_over_time(tombolo:abandoned_calls:rate5m[1d] offset 30m) or 0 * tombolo:calls:rate5m)
           / (sum_over_time(tombolo:calls:rate5m[1d] offset 30m) > 0)
+      # The label `member` names a cluster of the clusterset. `cluster` does too, unless Prometheus replaces it with its own. Processes
+      # before release 0.6 have only `cluster`, so these rules copy it.
       - record: tombolo:accepted_percent:min
-        expr: min by (cluster) (tombolo_agent_accepted_percent)
+        expr: |-
+          label_replace(min by (member) (
+            tombolo_agent_accepted_percent{member!=""}
+            or label_replace(tombolo_agent_accepted_percent{member=""}, "member", "$1", "cluster", "(.*)")
+          ), "cluster", "$1", "member", "(.*)")
+      - record: tombolo:link_state
+        expr: |-
+          tombolo_gateway_link_state{member!=""}
+          or label_replace(tombolo_gateway_link_state{member=""}, "member", "$1", "cluster", "(.*)")
+      - record: tombolo:gateways:count
+        expr: |-
+          count by (member) (
+            tombolo_build_info{role="gateway", member!=""}
+            or label_replace(tombolo_build_info{role="gateway", member=""}, "member", "$1", "cluster", "(.*)")
+          )
+      - record: tombolo:ready_endpoints:max
+        expr: |-
+          max by (service, member) (
+            tombolo_agent_ready_endpoints{member!=""}
+            or label_replace(tombolo_agent_ready_endpoints{member=""}, "member", "$1", "cluster", "(.*)")
+          )
       # A cluster that no gateway reaches has no usable endpoints.
       - record: tombolo:usable_endpoints:max
         expr: |-
-          max by (service, cluster) (tombolo_agent_ready_endpoints) unless on (cluster) min by (cluster) (tombolo_gateway_link_state) == 3
-          or 0 * max by (service, cluster) (tombolo_agent_ready_endpoints)
+          label_replace(
+            tombolo:ready_endpoints:max unless on (member) min by (member) (tombolo:link_state) == 3
+            or 0 * tombolo:ready_endpoints:max,
+            "cluster", "$1", "member", "(.*)"
+          )
       - alert: TomboloProcessDown
         expr: |-
           up{job="tombolo"} == 0
@@ -51,13 +76,13 @@ groups:
           runbook: "docs/tasks/troubleshooting.md#inspect-a-process"
       - alert: TomboloClusterWithoutGateway
         expr: |-
-          max by (cluster) (last_over_time(tombolo_build_info{role="gateway"}[1d]))
-          unless on (cluster) tombolo_build_info{role="gateway"}
-          unless on (cluster) last_over_time(tombolo:accepted_percent:min[1d]) == 0
+          max by (member) (last_over_time(tombolo:gateways:count[1d]))
+          unless on (member) tombolo:gateways:count
+          unless on (member) last_over_time(tombolo:accepted_percent:min[1d]) == 0
         for: 2m
-        labels: { severity: critical }
+        labels: { severity: critical, cluster: "{{ "{{" }} $labels.member }}" }
         annotations:
-          summary: "No gateway of {{ "{{" }} $labels.cluster }} runs"
+          summary: "No gateway of {{ "{{" }} $labels.member }} runs"
           description: "Look at Tombolo's pods with `kubectl describe`. If the cluster has left without a drain, silence this alert for a day."
           runbook: "docs/tasks/repair-a-link.md#2-check-the-gateways"
       - alert: TomboloNodeAgentDown
@@ -70,11 +95,11 @@ groups:
           description: "New pods with a sidecar cannot start on its node. Look at its pod with `kubectl describe`, and at its log."
           runbook: "docs/tasks/troubleshooting.md#a-pod-does-not-start"
       - alert: TomboloLinkDown
-        expr: tombolo_gateway_link_state == 3 unless on (cluster) tombolo:accepted_percent:min == 0
+        expr: tombolo:link_state == 3 unless on (member) tombolo:accepted_percent:min == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The gateway at {{ "{{" }} $labels.instance }} cannot reach {{ "{{" }} $labels.cluster }}"
+          summary: "The gateway at {{ "{{" }} $labels.instance }} cannot reach {{ "{{" }} $labels.member }}"
           description: "Check that the gateways of that cluster run, and that UDP and TCP port 7443 reach them. `/state` of this gateway has the reason."
           runbook: "docs/tasks/repair-a-link.md#1-find-the-link"
       - alert: TomboloGatewaySaturated
@@ -116,6 +141,14 @@ groups:
         annotations:
           summary: "The sidecar of {{ "{{" }} $labels.sidecar }} does not learn of new policies and endpoints"
           description: "It has lost the process `mesh`. `tombolo explain pod {{ "{{" }} $labels.sidecar }}` shows what it knows, and which NetworkPolicies block it."
+          runbook: "docs/tasks/troubleshooting.md#a-policy-has-no-effect"
+      - alert: TomboloPolicyNotEnforced
+        expr: max by (policy) (tombolo_agent_kubernetes_policy_unenforced) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Pods do not enforce the AccessPolicy {{ "{{" }} $labels.policy }}"
+          description: "Its condition `Unprotected` says why. `tombolo get meshed` shows the pods without a proxy."
           runbook: "docs/tasks/troubleshooting.md#a-policy-has-no-effect"
       - alert: TomboloExportRefused
         expr: increase(tombolo_agent_publish_rejected_total[5m]) > 0
@@ -214,13 +247,22 @@ groups:
           tombolo:usable_endpoints:max == 0
           and max_over_time(tombolo:usable_endpoints:max[1d]) > 0
           and on (service) tombolo:usable_endpoints:max > 0
-          unless on (cluster) tombolo:accepted_percent:min == 0
+          unless on (member) tombolo:accepted_percent:min == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ "{{" }} $labels.service }} has lost its endpoints in {{ "{{" }} $labels.cluster }}"
+          summary: "{{ "{{" }} $labels.service }} has lost its endpoints in {{ "{{" }} $labels.member }}"
           description: "Other clusters serve its calls. Check that they have enough pods."
           runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
+      # The median stays above 0 while another tool undoes the floor again and again.
+      - alert: TomboloFloorNotReached
+        expr: quantile_over_time(0.5, tombolo_agent_kubernetes_missing_replicas[4m]) > 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ "{{" }} $labels.export }} has fewer ready pods than its floor"
+          description: "The condition `Scalable` of its ServiceExport names quotas, full nodes, and other tools that manage its replicas."
+          runbook: "docs/tasks/run-a-standby-cluster.md#when-a-floor-is-not-reached"
       - alert: TomboloServiceOverflows
         expr: |-
           sum by (destination_service_namespace, destination_service_name, from) (rate(tombolo_agent_overflow_calls_total[5m]))

@@ -35,6 +35,19 @@ metadata:
   labels:
     {{- include "tombolo.labels" $ | nindent 4 }}
 automountServiceAccountToken: false
+{{- if eq (default "" .Values.priorityClassName) "tombolo" }}
+---
+# In a rollout, each node runs two agents. The second one must not preempt an application.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: tombolo-node-mode
+  labels:
+    {{- include "tombolo.labels" $ | nindent 4 }}
+value: 1000000000
+preemptionPolicy: Never
+description: Gives node agents the first free room, and keeps applications from preempting them.
+{{- end }}
 {{- end }}
 ---
 apiVersion: apps/v1
@@ -55,8 +68,8 @@ spec:
   updateStrategy:
     type: RollingUpdate
     {{- if .Values.mesh.nodeMode }}
-    # The new agent takes the listeners of the old one, so both must run.
-    rollingUpdate: { maxSurge: "10%", maxUnavailable: 0 }
+    # The new agent takes the listeners of the old one, so both must run. A full node must not hold back the others.
+    rollingUpdate: { maxSurge: "100%", maxUnavailable: 0 }
     {{- else }}
     # Running pods do not need the agent, and new ones wait for it.
     rollingUpdate: { maxUnavailable: "25%" }
@@ -78,8 +91,14 @@ spec:
         - name: {{ . | quote }}
         {{- end }}
       {{- end }}
+      {{- if not .Values.mesh.nodeMode }}
       # Every node that can have a pod with a sidecar needs an agent, even if it is full.
       priorityClassName: system-node-critical
+      {{- else if eq (default "" .Values.priorityClassName) "tombolo" }}
+      priorityClassName: tombolo-node-mode
+      {{- else }}
+      priorityClassName: {{ default "" .Values.priorityClassName | quote }}
+      {{- end }}
       nodeSelector: { kubernetes.io/os: linux }
       tolerations: [{ operator: Exists }]
       affinity:

@@ -1,4 +1,4 @@
-{{- if ne .Values.gateway.service "None" }}
+{{- if and (ne .Values.gateway.service "None") (ne (toJson .Values.gateway.protocolsPolicy) "false") }}
 # Client-side apply merges the ports of a Service by their number, and UDP and TCP have the same. The ConfigMap and the
 # Deployment are refused with the Service, so that the three always agree.
 apiVersion: admissionregistration.k8s.io/v1

@@ -298,10 +298,6 @@ webhooks:
   matchConditions:
   - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
     name: supported
-  - expression: >-
-      object.spec.?hostUsers.orValue(true) &&
-      !object.spec.?runtimeClassName.orValue('').matches('gvisor|kata|runsc')
-    name: not-sandboxed
   - expression: "!object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-rules')"
     name: no-init-container
   name: node-mode-namespaces.sidecar.tombolo.io
@@ -351,10 +347,6 @@ webhooks:
   matchConditions:
   - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
     name: supported
-  - expression: >-
-      object.spec.?hostUsers.orValue(true) &&
-      !object.spec.?runtimeClassName.orValue('').matches('gvisor|kata|runsc')
-    name: not-sandboxed
   - expression: "!object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-rules')"
     name: no-init-container
   name: node-mode-pods.sidecar.tombolo.io
@@ -455,6 +447,11 @@ spec:
         "env": dyn([dyn({"name": dyn("TOMBOLO_POD_NAME"), "valueFrom": dyn({"fieldRef": dyn({"fieldPath": "metadata.name"})})}), dyn({"name": dyn("TOMBOLO_POD_NAMESPACE"), "valueFrom": dyn({"fieldRef": dyn({"fieldPath": "metadata.namespace"})})}), dyn({"name": dyn("TOMBOLO_POD_IPS"), "valueFrom": dyn({"fieldRef": dyn({"fieldPath": "status.podIPs"})})}), dyn({"name": dyn("TOMBOLO_NODE_NAME"), "valueFrom": dyn({"fieldRef": dyn({"fieldPath": "spec.nodeName"})})}), dyn({"name": dyn("TOMBOLO_SERVICE_ACCOUNT"), "valueFrom": dyn({"fieldRef": dyn({"fieldPath": "spec.serviceAccountName"})})}), dyn({"name": dyn("TOMBOLO_SIDECAR_SETTINGS"), "value": dyn(params.data["settings.json"])}), dyn({"name": dyn("TOMBOLO_PROBES"), "value": dyn(variables.probes)}), dyn({"name": dyn("TOMBOLO_WORKERS"), "valueFrom": dyn({"fieldRef": dyn({"fieldPath": "metadata.annotations['tombolo.io/sidecar-workers']"})})})]),
         "image": dyn("{{ .Values.image }}"),
         "imagePullPolicy": dyn("{{ .Values.imagePullPolicy }}"),
+        "livenessProbe": dyn({"failureThreshold": dyn(2),
+        "httpGet": dyn({"path": dyn("/livez"), "port": dyn(7448)}),
+        "periodSeconds": dyn(4),
+        "terminationGracePeriodSeconds": dyn(1),
+        "timeoutSeconds": dyn(4)}),
         "name": dyn("tombolo-sidecar"),
         "resources": dyn({'requests': {'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu"].orValue("{{ .Values.resources.sidecar.cpu }}"), 'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory"].orValue("{{ .Values.resources.sidecar.memory }}")}, 'limits': {?'cpu': object.metadata.?annotations[?"tombolo.io/sidecar-cpu-limit"].or(optional.ofNonZeroValue("{{ .Values.resources.sidecar.cpuLimit }}")), ?'memory': object.metadata.?annotations[?"tombolo.io/sidecar-memory-limit"].or(optional.ofNonZeroValue("{{ .Values.resources.sidecar.memoryLimit }}"))}}),
         "restartPolicy": dyn("Always"),
@@ -731,10 +728,6 @@ spec:
   matchConditions:
   - expression: "!object.spec.?hostNetwork.orValue(false) && object.spec.?os.name.orValue('linux') == 'linux'"
     name: supported
-  - expression: >-
-      object.spec.?hostUsers.orValue(true) &&
-      !object.spec.?runtimeClassName.orValue('').matches('gvisor|kata|runsc')
-    name: not-sandboxed
   - expression: "!object.spec.?initContainers.orValue([]).exists(c, c.name == 'tombolo-rules')"
     name: no-init-container
   matchConstraints:

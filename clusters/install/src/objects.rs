@@ -186,16 +186,16 @@ pub(crate) fn all_object_names(namespace: &str) -> Vec<Object> {
         named("v1", "Service", own_namespace, &internal("udp")),
         named("v1", "Service", own_namespace, &internal("tcp")),
         named("networking.k8s.io/v1", "NetworkPolicy", own_namespace, NAME),
-        priority_class_name(),
+        priority_class(NAME),
         named("policy/v1", "PodDisruptionBudget", own_namespace, NAME),
         named("apps/v1", "Deployment", own_namespace, NAME),
     ]);
     all
 }
 
-/// Tombolo's own PriorityClass, by name.
-pub(crate) fn priority_class_name() -> Object {
-    Object::named("scheduling.k8s.io/v1", "PriorityClass", None, NAME)
+/// A PriorityClass, by name.
+pub(crate) fn priority_class(name: &str) -> Object {
+    Object::named("scheduling.k8s.io/v1", "PriorityClass", None, name)
 }
 
 /// The further objects of node mode by name, in the order for deleting: a permission goes before the policy that limits it.

@@ -7,7 +7,7 @@ mod node_mode;
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
 pub use self::edge::{EDGE, EDGE_INSTALLER};
-pub use self::node_mode::{NODE_MODE, NODE_MODE_INSTALLER};
+pub use self::node_mode::{NODE_MODE, NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS};
 
 /// Where a permission applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -705,7 +705,7 @@ mod tests {
             .chain(MESH_INSTALLER)
             .chain(CAPTURE_PROBE)
             .chain(WEBHOOK_KEY)
-            .chain([&PRIORITY_CLASS])
+            .chain([&PRIORITY_CLASS, &NODE_MODE_PRIORITY_CLASS])
             .chain(NODE_AGENT_INSTALLER)
             .chain(NODE_MODE)
             .chain(NODE_MODE_INSTALLER)

@@ -106,6 +106,7 @@ pub struct Monitoring {
 pub(crate) struct GatewayValues {
     pub(crate) service: String,
     pub(crate) protocols: Vec<String>,
+    pub(crate) protocols_policy: bool,
     pub(crate) profile: String,
     pub(crate) stop_delay_seconds: u32,
     pub(crate) drain_seconds: u32,

@@ -444,3 +444,17 @@ tests:
               summary: "shop/undone has fewer ready pods than its floor"
               description: "The condition `Scalable` of its ServiceExport names quotas, full nodes, and other tools that manage its replicas."
               runbook: "docs/tasks/run-a-standby-cluster.md#when-a-floor-is-not-reached"
+
+  - interval: 1m
+    input_series:
+      - { series: 'tombolo_agent_kubernetes_policy_unenforced{policy="shop/vault"}', values: 1x10 }
+      - { series: 'tombolo_agent_kubernetes_policy_unenforced{policy="shop/new"}', values: _x8 1 1 1 }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TomboloPolicyNotEnforced
+        exp_alerts:
+          - exp_labels: { severity: critical, policy: shop/vault }
+            exp_annotations:
+              summary: "Pods do not enforce the AccessPolicy shop/vault"
+              description: "Its condition `Unprotected` says why. `tombolo get meshed` shows the pods without a proxy."
+              runbook: "docs/tasks/troubleshooting.md#a-policy-has-no-effect"

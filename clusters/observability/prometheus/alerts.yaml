@@ -140,6 +140,14 @@ groups:
           summary: "The sidecar of {{ $labels.sidecar }} does not learn of new policies and endpoints"
           description: "It has lost the process `mesh`. `tombolo explain pod {{ $labels.sidecar }}` shows what it knows, and which NetworkPolicies block it."
           runbook: "docs/tasks/troubleshooting.md#a-policy-has-no-effect"
+      - alert: TomboloPolicyNotEnforced
+        expr: max by (policy) (tombolo_agent_kubernetes_policy_unenforced) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Pods do not enforce the AccessPolicy {{ $labels.policy }}"
+          description: "Its condition `Unprotected` says why. `tombolo get meshed` shows the pods without a proxy."
+          runbook: "docs/tasks/troubleshooting.md#a-policy-has-no-effect"
       - alert: TomboloExportRefused
         expr: increase(tombolo_agent_publish_rejected_total[5m]) > 0
         for: 1m

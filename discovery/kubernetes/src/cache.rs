@@ -96,6 +96,9 @@ pub struct OwnObjects<'a> {
 /// All cached objects, with indexes.
 #[derive(Debug)]
 pub struct Cache {
+    has_node_mode: bool,
+    /// The routes of each kind that exist, also those that name only Gateways.
+    edge_routes: BTreeMap<tombolo_traffic::Kind, Store<()>>,
     system: Namespace,
     services: Store<CachedService>,
     slices: Store<CachedSlice>,
@@ -135,9 +138,11 @@ pub struct Cache {
 impl Cache {
     /// An empty cache. `system` is the namespace that Tombolo runs in. `istio_kinds`: whether Istio's policies apply.
     #[must_use]
-    pub fn new(system: Namespace, istio_kinds: bool) -> Self {
+    pub fn new(system: Namespace, istio_kinds: bool, has_node_mode: bool) -> Self {
         Self {
             system,
+            has_node_mode,
+            edge_routes: BTreeMap::new(),
             services: Store::default(),
             slices: Store::default(),
             exports: Store::default(),

@@ -273,7 +273,7 @@ impl Server {
     /// A server with the namespaces `shop` and `tombolo-system` and one ServiceCIDR.
     pub(crate) fn new() -> Self {
         let mut server = Self {
-            cache: Cache::new(Namespace::parse("tombolo-system").unwrap(), false),
+            cache: Cache::new(Namespace::parse("tombolo-system").unwrap(), false, false),
             version: 0,
             next_ip: 0,
         };

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use data_encoding::HEXLOWER;
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::mesh::MESH_LABEL;
 use tombolo_clusterset::node_mode::{
-    NODE_AGENT_ACCOUNT, NodePod, NodePods, ProxyStatus, is_requested, node_agent_namespace,
+    NODE_AGENT_ACCOUNT, NamespaceState, NodePod, NodePods, Versions, node_agent_namespace,
 };
 use tombolo_discovery::shell::platform::PodIdentity;
 
@@ -25,14 +24,8 @@ const NOT_READY: &str = "the agent has not read the pods, the namespaces and the
 /// The pods by their node.
 pub type PodsByNode = BTreeMap<String, Arc<NodePods>>;
 
-/// What the namespaces request.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Namespaces {
-    /// The values of the mesh's label.
-    pub labels: BTreeMap<String, String>,
-    /// Whether all pods must leave node mode.
-    pub releases_pods: bool,
-}
+/// All namespaces, by their name.
+pub type Namespaces = BTreeMap<String, NamespaceState>;
 
 /// What an agent knows for node mode. Each part is None until it has been read.
 #[derive(Debug)]
@@ -43,6 +36,8 @@ pub struct NodeTable {
     pub pods: Option<PodsByNode>,
     /// The namespaces.
     pub namespaces: Option<Arc<Namespaces>>,
+    /// By their UID: the pods that leave node mode, each with the direct read that has confirmed that.
+    pub confirmed: Arc<BTreeMap<String, Versions>>,
     /// The key of tickets. All replicas share it, and it is independent of the cluster's certificate.
     pub key: Option<hmac::Key>,
 }
@@ -72,16 +67,22 @@ impl NodeTable {
     pub fn list(&self, node: &str, now_unix: u64) -> Result<NodePods, String> {
         let namespaces = self.namespaces.as_ref().ok_or(NOT_READY)?;
         let key = self.key.as_ref().ok_or(NOT_READY)?;
-        let mut pods = NodePods::clone(self.on(node).ok_or(NOT_READY)?);
-        pods.retain(|_, pod| self.may_join(pod));
+        let agents = self.of_agents(namespaces);
+        let listed = |pod: &NodePod| {
+            let confirmed_at = self.confirmed.get(&pod.uid).copied();
+            let pod = pod
+                .clone()
+                .listed(namespaces.get(&pod.namespace)?, &agents, confirmed_at)?;
+            Some((pod.uid.clone(), pod))
+        };
+        let on_node = self.on(node).ok_or(NOT_READY)?.values();
+        let mut pods: NodePods = on_node
+            .filter(|pod| self.may_join(pod))
+            .filter_map(listed)
+            .collect();
         let expiry = (now_unix / TICKET_INTERVAL + 2) * TICKET_INTERVAL;
 
         for pod in pods.values_mut() {
-            let of_namespace = namespaces.labels.get(&pod.namespace).map(String::as_str);
-            let of_pod = pod.labels.get(MESH_LABEL).map(String::as_str);
-            let has_proxy = matches!(pod.status, Some(ProxyStatus::Joined { .. }));
-            pod.is_requested = !namespaces.releases_pods && is_requested(of_namespace, of_pod, has_proxy);
-
             if pod.is_requested {
                 let claims = format!("{TICKET_PREFIX}{node}/{}/{expiry}", pod.uid);
                 pod.ticket = format!(
@@ -91,6 +92,35 @@ impl NodeTable {
             }
         }
         Ok(pods)
+    }
+
+    /// Whether `pod` should have a proxy by these `namespaces`. A pod of an unknown namespace may.
+    #[must_use]
+    pub fn asks_for_proxy(&self, pod: &NodePod, namespaces: &Namespaces) -> bool {
+        let own = namespaces.get(&pod.namespace);
+        own.is_none_or(|own| pod.asks_for_proxy(own, &self.of_agents(namespaces)))
+    }
+
+    /// The pods that expect a proxy, but ask for none as far as the watches show.
+    pub fn leaving(&self) -> impl Iterator<Item = &NodePod> {
+        let pods = self
+            .pods
+            .iter()
+            .flat_map(BTreeMap::values)
+            .flat_map(|pods| pods.values());
+        pods.filter(|pod| {
+            let is_known = pod.expects_proxy() || self.confirmed.contains_key(&pod.uid);
+            is_known
+                && self
+                    .namespaces
+                    .as_ref()
+                    .is_some_and(|all| !self.asks_for_proxy(pod, all))
+        })
+    }
+
+    fn of_agents(&self, namespaces: &Namespaces) -> NamespaceState {
+        let name = node_agent_namespace(self.system.as_str());
+        namespaces.get(&name).cloned().unwrap_or_default()
     }
 
     /// The pod with this UID, if the node agent of `node` may speak for it.
@@ -161,13 +191,18 @@ mod tests {
                     .map(|node| (node.to_owned(), Arc::new(pods(node).into())))
                     .into(),
             ),
-            namespaces: Some(Arc::new(Namespaces {
-                labels: names[1..]
-                    .iter()
-                    .map(|name| ((*name).to_owned(), "node".to_owned()))
-                    .collect(),
-                releases_pods: false,
-            })),
+            namespaces: Some(Arc::new(
+                names
+                    .map(|name| {
+                        let state = NamespaceState {
+                            label: (name != "plain").then(|| "node".to_owned()),
+                            ..NamespaceState::default()
+                        };
+                        (name.to_owned(), state)
+                    })
+                    .into(),
+            )),
+            confirmed: Arc::default(),
             key: Some(hmac::Key::new(hmac::HMAC_SHA256, &[7; 32])),
         }
     }

@@ -66,6 +66,8 @@ const PORT_GUARD_REFRESH: Duration = Duration::from_secs(30);
 /// Operator settings, and the pod of this process.
 #[derive(Debug, Clone)]
 pub struct ReconcilerConfig {
+    /// Whether node agents run proxies.
+    pub node_mode: bool,
     /// The namespace that Tombolo runs in.
     pub system: Namespace,
     /// Whether local endpoints are preferred. An import can override this.
@@ -164,7 +166,7 @@ impl Reconciler {
     #[must_use]
     pub fn new(config: ReconcilerConfig, now: Instant) -> Self {
         Self {
-            cache: Cache::new(config.system.clone(), config.istio_kinds),
+            cache: Cache::new(config.system.clone(), config.istio_kinds, config.node_mode),
             view: None,
             settings: ClusterSettings {
                 local_first: config.local_first,

@@ -71,6 +71,7 @@ fn init_log() {
         let identity = telemetry::Identity {
             role: "test".into(),
             cluster: "all".into(),
+            member: "all".into(),
             version: "0".into(),
         };
         // Only the first test can set it up.

@@ -50,8 +50,12 @@ impl Deployer {
     #[must_use]
     pub fn remedy(self) -> &'static str {
         match self {
-            Self::Helm => "if the chart's template has the field, delete that line; an empty value is not enough",
-            Self::ArgoCd => "if Git has the field, remove it, or set ignoreDifferences and RespectIgnoreDifferences=true",
+            Self::Helm => {
+                "if the chart's template has the field, delete that line; an empty value is not enough"
+            }
+            Self::ArgoCd => {
+                "if Git has the field, remove it, or set ignoreDifferences and RespectIgnoreDifferences=true"
+            }
             Self::Flux => "remove the field from Git or the chart's template, or add an ignore rule for it",
             Self::Kubectl | Self::Other => "if your manifests have the field, remove it",
         }

@@ -34,7 +34,10 @@ pub fn wants_traffic(
         if key.name.host().is_some() {
             return true;
         }
-        let mut clusters = snapshot.service(*scope, key).into_iter().flat_map(|service| &service.clusters);
+        let mut clusters = snapshot
+            .service(*scope, key)
+            .into_iter()
+            .flat_map(|service| &service.clusters);
         clusters.any(|(id, one)| {
             ready_pods(&one.slices) > 0 && (*id == snapshot.cluster || link(id) != LinkState::Down)
         })
@@ -56,7 +59,10 @@ pub fn wants_traffic(
     };
     let takes_over = |id: &ClusterId| !is_out(id) && is_alive(id);
 
-    let mut imports = backends.iter().filter_map(|(_, key)| snapshot.imports.get(key)).peekable();
+    let mut imports = backends
+        .iter()
+        .filter_map(|(_, key)| snapshot.imports.get(key))
+        .peekable();
     let has_backend = imports.peek().is_none()
         || imports.any(|import| {
             import
@@ -141,13 +147,18 @@ mod tests {
 
         for (lease, link, expected) in [(Alive, Up, true), (Alive, Down, false), (Lost, Down, true)] {
             let world = World::new().member("east", "us").lease("east", lease);
-            let world = world.serves("home", Vec::new()).serves("east", vec![endpoint("10.0.0.1", "")]);
+            let world = world
+                .serves("home", Vec::new())
+                .serves("east", vec![endpoint("10.0.0.1", "")]);
             let gateway = ServiceKey::parse("shop/public").unwrap();
             let mut snapshot = world.whole();
             snapshot.clusters.get_mut(&id("east")).unwrap().ingresses = vec![gateway.clone()];
 
             let backends = [(Scope::Clusterset, world.import.key.clone())];
-            assert_eq!(wants_traffic(&snapshot, None, &gateway, &backends, |_| link), expected);
+            assert_eq!(
+                wants_traffic(&snapshot, None, &gateway, &backends, |_| link),
+                expected
+            );
         }
     }
 }

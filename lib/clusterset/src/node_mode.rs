@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::mesh::{DISABLED, ENABLED};
+use crate::mesh::{DISABLED, ENABLED, MESH_LABEL};
 
 /// Value of [`MESH_LABEL`](crate::mesh::MESH_LABEL) that requests node mode.
 pub const NODE: &str = "node";
@@ -42,8 +42,8 @@ pub fn node_agent_namespace(namespace: &str) -> String {
     format!("{namespace}-node")
 }
 
-/// Whether a pod without a sidecar container should have a proxy, by the values of the mesh's label. A pod that `has_proxy` keeps
-/// it when a label requests a sidecar, because only the next pod can get that. A misspelt value removes no protection either.
+/// Whether a pod without a sidecar container should have a proxy, by the values of the mesh's label. A pod that `has_proxy`, or waits
+/// for one, keeps it when a label requests a sidecar, because only the next pod can get that. A misspelt value removes no protection either.
 #[must_use]
 pub fn is_requested(of_namespace: Option<&str>, of_pod: Option<&str>, has_proxy: bool) -> bool {
     let known = of_pod.filter(|value| [NODE, ENABLED, DISABLED].contains(value));
@@ -90,6 +90,114 @@ pub struct NodePod {
     pub is_requested: bool,
     /// Its proxy shows this in the place of a service account token. Empty if it needs none.
     pub ticket: String,
+    /// The `resourceVersion` of the pod. 0 in lists of release 0.5.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub version: u64,
+    /// On what `is_requested` rests. None in lists of release 0.5, and for a pod that has never been in node mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decided_at: Option<Versions>,
+}
+
+/// A state of the API server, as the `resourceVersion` of two kinds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Versions {
+    /// Of namespaces.
+    pub namespaces: u64,
+    /// Of pods.
+    pub pods: u64,
+}
+
+/// What a namespace says about node mode.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NamespaceState {
+    /// Its `resourceVersion`.
+    pub version: u64,
+    /// The value of the mesh's label.
+    pub label: Option<String>,
+    /// Whether it has [`RELEASE_ANNOTATION`].
+    pub releases_pods: bool,
+}
+
+impl Versions {
+    fn includes(self, other: Self) -> bool {
+        self.namespaces >= other.namespaces && self.pods >= other.pods
+    }
+}
+
+impl NodePod {
+    /// Whether it should have a proxy, by its `own` namespace and that of the node `agents`.
+    #[must_use]
+    pub fn asks_for_proxy(&self, own: &NamespaceState, agents: &NamespaceState) -> bool {
+        let has_proxy = self.has_init_container || matches!(self.status, Some(ProxyStatus::Joined { .. }));
+        let label = self.labels.get(MESH_LABEL).map(String::as_str);
+        !agents.releases_pods && is_requested(own.label.as_deref(), label, has_proxy)
+    }
+
+    /// Whether it was created for node mode, or is in it. A watch can lag, so only a direct read can take such a pod out.
+    #[must_use]
+    pub fn expects_proxy(&self) -> bool {
+        self.has_init_container || self.status.is_some()
+    }
+
+    /// The pod as its node agent gets it, without a ticket. `confirmed_at` is a direct read in which it asked for no proxy.
+    /// None: the list must lack it, so that it stays as it is.
+    #[must_use]
+    pub fn listed(
+        mut self,
+        own: &NamespaceState,
+        agents: &NamespaceState,
+        confirmed_at: Option<Versions>,
+    ) -> Option<Self> {
+        self.is_requested = self.asks_for_proxy(own, agents);
+        self.decided_at = match self.is_requested {
+            true => Some(Versions {
+                namespaces: own.version.max(agents.version),
+                pods: self.version,
+            }),
+            false if self.expects_proxy() => Some(confirmed_at?),
+            false => confirmed_at,
+        };
+        Some(self)
+    }
+
+    /// Takes from `listed` what is not older than its own state. The replicas of the cluster's agent can lag behind each other.
+    pub fn update(&mut self, listed: &Self) {
+        let is_newer = match (self.decided_at, listed.decided_at) {
+            (None, _) => true,
+            (Some(_), None) => listed.is_requested,
+            (Some(own), Some(new)) if listed.is_requested => !own.includes(new),
+            (Some(own), Some(new)) => new.includes(own),
+        };
+        let decided = if is_newer { listed } else { &*self };
+        let is_requested = decided.is_requested;
+        let decided_at = match (self.decided_at, decided.decided_at) {
+            (Some(own), Some(new)) => Some(Versions {
+                namespaces: own.namespaces.max(new.namespaces),
+                pods: own.pods.max(new.pods),
+            }),
+            (own, new) => own.or(new),
+        };
+        let ticket = match listed.is_requested == is_requested {
+            true => listed.ticket.clone(),
+            false => self.ticket.clone(),
+        };
+
+        if listed.version >= self.version {
+            // The addresses belong to one sandbox. The list may have those of the next one.
+            let ips = std::mem::take(&mut self.ips);
+            *self = Self {
+                ips,
+                ..listed.clone()
+            };
+        }
+        self.is_requested = is_requested;
+        self.decided_at = decided_at;
+        self.ticket = ticket;
+    }
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// What a node agent says about the proxy of a pod.
@@ -102,6 +210,9 @@ pub enum ProxyStatus {
         version: String,
         /// Open connections from before, which do not pass it.
         plain_connections: usize,
+        /// Whether plain callers still pass all policies, because they may not know yet that the pod has joined.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        tolerates_plain_callers: bool,
         /// What keeps the proxy from working.
         problem: Option<String>,
     },
@@ -162,7 +273,7 @@ pub enum ProxyCommand {
     Serve,
     /// Let plain callers pass all policies for so long. They do not know yet that the pod joins, or know already that it leaves.
     Tolerate(Duration),
-    /// Answer with [`ProxyEvent::Denied`].
+    /// Answer with [`ProxyEvent::Denied`]. A proxy that does not answer is replaced.
     Check(BTreeSet<PlainConnection>),
     /// Accept nothing more, and exit after the last connection.
     Retire,

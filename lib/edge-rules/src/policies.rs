@@ -49,6 +49,17 @@ impl Gateway {
         policies.of_gateway(&self.name, &self.workload(port))
     }
 
+    /// Why `rule` must not be served: a policy that it requires has not arrived.
+    #[must_use]
+    pub fn missing_policy(&self, rule: &Rule, policies: &Policies) -> Option<String> {
+        let mut required = rule.required_policies.iter();
+        let name = required.find(|name| !policies.applies_to_route(name, &rule.object, &self.name))?;
+        Some(format!(
+            "{} requires the AccessPolicy {name}, which is missing or does not target it",
+            rule.object
+        ))
+    }
+
     /// What the edge logs and traces for this Gateway. One process can serve the Gateways of many namespaces.
     #[must_use]
     pub fn telemetry(&self, policies: &Policies) -> Telemetry {

@@ -186,6 +186,8 @@ pub struct Measurements {
 /// What only logs, spans and taps show.
 #[derive(Debug, Clone)]
 pub struct Details {
+    /// The Gateway that has received it.
+    pub gateway: Option<ServiceKey>,
     /// When the call began.
     pub began: SystemTime,
     /// Where it came from.

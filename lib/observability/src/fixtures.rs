@@ -59,6 +59,7 @@ pub(crate) fn inbound() -> Labels {
 
 pub(crate) fn details(target: &'static str) -> Details {
     Details {
+        gateway: None,
         by_address: None,
         began: UNIX_EPOCH + Duration::from_millis(1_700_000_000_250),
         client: "10.0.0.1:4000".parse().unwrap(),

@@ -194,7 +194,7 @@ impl Observer {
         let span = traced.as_ref().map(|(span, _)| *span);
         if span.is_some() || self.taps.are_open() {
             let entry = Entry::new(&self.reporter, labels, measured, &details, span);
-            self.taps.offer(&entry);
+            self.taps.offer(&entry, details.gateway.as_ref());
             if let Some((span, collector)) = traced {
                 self.spans
                     .add(span, collector, &details, labels.is_failure(), entry.into_owned());

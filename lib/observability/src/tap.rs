@@ -60,13 +60,13 @@ impl TryFrom<String> for Statuses {
 }
 
 impl Filter {
-    fn holds(&self, entry: &Entry<'_>) -> bool {
+    fn holds(&self, entry: &Entry<'_>, gateway: Option<&ServiceKey>) -> bool {
         let has_status = |Statuses(wanted): &Statuses| {
             entry
                 .status
                 .is_some_and(|status| status.to_string().starts_with(wanted.trim_end_matches('x')))
         };
-        entry.service.as_ref() == Some(&self.service)
+        [entry.service.as_ref(), gateway].contains(&Some(&self.service))
             && self.status.as_ref().is_none_or(has_status)
             && self
                 .method
@@ -127,14 +127,14 @@ impl Taps {
         self.are_open.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn offer(&self, entry: &Entry<'_>) {
+    pub(crate) fn offer(&self, entry: &Entry<'_>, gateway: Option<&ServiceKey>) {
         if !self.are_open() {
             return;
         }
         let mut all = self.all.lock();
         all.retain(|tap| !tap.reader.is_closed());
         self.are_open.store(!all.is_empty(), Ordering::Relaxed);
-        for tap in all.iter_mut().filter(|tap| tap.filter.holds(entry)) {
+        for tap in all.iter_mut().filter(|tap| tap.filter.holds(entry, gateway)) {
             match tap.reader.try_reserve() {
                 Ok(place) => place.send(TapEvent {
                     skipped: std::mem::take(&mut tap.skipped),

@@ -44,6 +44,8 @@ pub struct Rule {
     pub timeouts: Timeouts,
     /// Retries. Those of the service count if not set.
     pub retry: Option<Box<Retry>>,
+    /// The AccessPolicies of its namespace without which an ingress gateway does not serve it.
+    pub required_policies: Vec<String>,
 }
 
 impl Rule {

@@ -11,7 +11,7 @@ use crate::parts::{RULES, SIDECAR};
 use crate::pod::{containers, elements, probes};
 
 /// Parts of the usual names of runtime classes whose pods have their own kernel.
-pub const SANDBOXED_RUNTIMES: [&str; 3] = ["gvisor", "kata", "runsc"];
+const SANDBOXED_RUNTIMES: [&str; 3] = ["gvisor", "kata", "runsc"];
 
 /// Largest description of a pod, bytes. Those of 250 pods fit into one message.
 const DESCRIPTION_MAX: usize = 12 << 10;
@@ -38,6 +38,7 @@ pub fn read(pod: &Value) -> Option<NodePod> {
 
     Some(limited(NodePod {
         uid: text(&metadata["uid"]),
+        version: text(&metadata["resourceVersion"]).parse().unwrap_or(0),
         namespace: text(&metadata["namespace"]),
         name: text(&metadata["name"]),
         account: text(&spec["serviceAccountName"]),

@@ -105,6 +105,14 @@ pub fn parts(sidecar: &Sidecar<'_>, pod: PodValues) -> Vec<Addition> {
             "timeoutSeconds": 2,
             "failureThreshold": STARTUP_SECONDS,
         },
+        // A hung sidecar fails the probes of its application too. It must be back before their third failure, 20 s after the first.
+        "livenessProbe": {
+            "httpGet": { "path": "/livez", "port": SIDECAR_ADMIN_PORT },
+            "periodSeconds": 4,
+            "timeoutSeconds": 4,
+            "failureThreshold": 2,
+            "terminationGracePeriodSeconds": 1,
+        },
         "securityContext": security(SIDECAR_UID, &[]),
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [

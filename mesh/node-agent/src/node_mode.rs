@@ -1,18 +1,22 @@
 //! Runs the sidecar of each pod in node mode as a child process, its *proxy*.
 //!
 //! - Pure: `plan` (the next step for one pod), `sockets` (which connections do not pass the proxy).
-//! - `feed` gets the pods from `mesh` and reports them. `sandbox` finds their namespaces.
+//! - `feed` gets the pods from `mesh` and reports them. `sandbox` finds their namespaces. `removal` notices that node
+//!   mode is gone.
 //! - `enrolment` is the task of one pod. It uses `store` (its files), `listeners` (its ports, and their handover), `proxy` (its
 //!   process), `reset` and `unsent`.
 //! - `succession` decides which agent of the node is in charge during an upgrade.
-//! - [`isolation`] runs in the child.
+//! - [`isolation`] runs in the child, and [`keeper`] in the parent.
 
 mod enrolment;
 mod feed;
 pub mod isolation;
+pub mod keeper;
 mod listeners;
+mod metrics;
 mod plan;
 mod proxy;
+mod removal;
 mod reset;
 mod sandbox;
 mod sockets;
@@ -24,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -36,6 +41,7 @@ use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::{Seams, Shutdown};
 
 use self::enrolment::Enrolment;
+pub use self::metrics::Metrics;
 use self::plan::Outcome;
 use self::store::{PodFolder, Record};
 use self::succession::Succession;
@@ -66,6 +72,9 @@ struct Node {
     leads: watch::Sender<bool>,
     /// None until `mesh` has answered, and while another agent is in charge.
     pods: watch::Sender<Option<Arc<NodePods>>>,
+    /// Whether the cluster has no node mode any more, so that all pods must leave.
+    is_mode_removed: AtomicBool,
+    metrics: Metrics,
     /// By the inode of the pod's namespace, like `cleared`.
     outcomes: watch::Sender<BTreeMap<u64, Outcome>>,
     cleared: watch::Sender<BTreeSet<u64>>,
@@ -80,6 +89,7 @@ pub async fn run(
     directory: &Path,
     name: String,
     ready: Blocker,
+    metrics: Metrics,
     seams: Seams,
     shutdown: Shutdown,
 ) -> Result<(), Error> {
@@ -93,6 +103,8 @@ pub async fn run(
         support: namespaces.support,
         leads: watch::Sender::default(),
         pods: watch::Sender::default(),
+        is_mode_removed: AtomicBool::new(false),
+        metrics,
         outcomes: watch::Sender::default(),
         cleared: watch::Sender::default(),
     });
@@ -100,6 +112,7 @@ pub async fn run(
     let mut agent = Agent {
         node: Arc::clone(&node),
         seams,
+        shutdown: shutdown.clone(),
         enrolments: BTreeMap::new(),
         servers: Servers::default(),
         feed: None,
@@ -119,6 +132,12 @@ pub async fn run(
             agent.warn(&error);
         }
 
+        node.metrics.count_pods(
+            node.outcomes
+                .borrow()
+                .values()
+                .filter_map(|one| one.report.status.as_ref()),
+        );
         let any = |holds: fn(&Outcome) -> bool| node.outcomes.borrow().values().any(holds);
         if !any(|outcome| outcome.lacks_proxy) && node.pods.borrow().is_some() {
             ready.mark_ready();
@@ -138,6 +157,7 @@ pub async fn run(
 struct Agent {
     node: Arc<Node>,
     seams: Seams,
+    shutdown: Shutdown,
     /// By the inode of the namespace. A pod whose sandbox is replaced gets another one.
     enrolments: BTreeMap<u64, AbortOnDropHandle<()>>,
     servers: Servers,
@@ -196,7 +216,7 @@ impl Agent {
             }
         }
         if self.feed.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
-            let following = feed::follow(Arc::clone(&self.node), self.seams.clone());
+            let following = feed::follow(Arc::clone(&self.node), self.seams.clone(), self.shutdown.clone());
             self.feed = Some(AbortOnDropHandle::new(tokio::spawn(following)));
         }
 

@@ -136,6 +136,10 @@ async fn serve(
         config.namespace.clone(),
         config.pod.clone(),
         tolerance,
+        node_agent
+            .as_ref()
+            .map(|one| one.is_bypassed.clone())
+            .unwrap_or_default(),
         shutdown.clone(),
     );
     core.supervisor.companion("confirmations", infallible(confirming));

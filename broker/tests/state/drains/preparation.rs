@@ -10,6 +10,7 @@ fn sized(name: &str, ready: u8, usual: u32, limit: u32, constraint: Constraint) 
         endpoint.address = [10, 0, 0, at].into();
     }
     export.capacity = Some(Capacity {
+        deployer: None,
         usual,
         limit,
         constraint,

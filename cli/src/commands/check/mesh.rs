@@ -50,6 +50,11 @@ pub(super) async fn check(
     for complaint in complaints {
         let about = format!("{} in {context}", complaint.policy);
         match complaint.is_invalid {
+            _ if complaint.is_unenforced => findings.problem(
+                about,
+                complaint.message,
+                "add these pods to the mesh, or opt them out with the label tombolo.io/mesh=disabled",
+            ),
             true => findings.problem(about, complaint.message, "correct the object"),
             false => findings.warning(about, complaint.message, ""),
         }
@@ -88,6 +93,9 @@ pub(super) async fn check(
             problem,
             node_agent::advice(cluster, system_namespace.as_str()),
         );
+    }
+    if let Some(waiting) = node_agent::waiting_nodes(cluster, system_namespace.as_str()).await? {
+        findings.warning(context, waiting, node_agent::MAKE_ROOM);
     }
     gateways::check(cluster, system_namespace, namespace, findings).await;
     findings.record_check(format!("network plugin of {context}"));
@@ -166,7 +174,7 @@ fn plain_callers(context: &str, calls: &[CallCount], owners: &Owners, findings: 
                 "is called without mTLS by {}",
                 shortened_list(&callers, NAMED_MAX)
             ),
-            "strict mTLS refuses these callers, so give them a sidecar",
+            "give these callers a sidecar, because a pod that enforces strict mTLS refuses them",
         );
     }
 }

@@ -100,7 +100,11 @@ impl Preview {
             cluster: watched.cluster.to_string(),
             is_possible: obstacles.is_empty(),
             outdated_members: watched.outdated.clone(),
-            brokers: watched.view.of_cluster(&watched.cluster).map(|one| one.brokers.clone()).unwrap_or_default(),
+            brokers: watched
+                .view
+                .of_cluster(&watched.cluster)
+                .map(|one| one.brokers.clone())
+                .unwrap_or_default(),
             unchecked: records
                 .members
                 .keys()
@@ -155,7 +159,11 @@ impl Preview {
         lines.push(String::new());
         for one in &self.services {
             let managers = one.other_managers.iter();
-            lines.extend(managers.map(|(cluster, text)| paint(Tone::Warn, &format!("{} in {cluster}: {text}", one.service))));
+            lines.extend(
+                managers.map(|(cluster, text)| {
+                    paint(Tone::Warn, &format!("{} in {cluster}: {text}", one.service))
+                }),
+            );
         }
         if !self.brokers.is_empty() {
             lines.push(paint(Tone::Warn, &brokers_note(&self.cluster, &self.brokers)));
@@ -218,7 +226,10 @@ fn services(view: &View, cluster: &ClusterId, last_percent: u8) -> Vec<Service> 
                 .clone()
                 .filter_map(|export| {
                     let deployer = export.capacity?.deployer?;
-                    Some((export.cluster.to_string(), format!("{}; {}", deployer.warning(), deployer.remedy())))
+                    Some((
+                        export.cluster.to_string(),
+                        format!("{}; {}", deployer.warning(), deployer.remedy()),
+                    ))
                 })
                 .collect(),
             ready_in: receiving

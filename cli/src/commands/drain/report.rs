@@ -124,9 +124,14 @@ impl Progress {
         }
         if drain.end.is_none() && unix_ms >= drain.step_ends_ms() {
             let waits = drain.public_waits(unix_ms);
-            let before = std::mem::replace(&mut self.public_waits, waits.iter().map(ToString::to_string).collect());
+            let before = std::mem::replace(
+                &mut self.public_waits,
+                waits.iter().map(ToString::to_string).collect(),
+            );
             let new = self.public_waits.iter().filter(|wait| !before.contains(wait));
-            lines.extend(new.map(|wait| format!("  waiting for up to {}: {wait}", format_exact(PUBLIC_WAIT_MAX))));
+            lines.extend(
+                new.map(|wait| format!("  waiting for up to {}: {wait}", format_exact(PUBLIC_WAIT_MAX))),
+            );
         }
 
         let is_late = drain.end.is_none()
@@ -170,8 +175,13 @@ fn switch_off_line(cluster: &str, brokers: Option<&[String]>) -> String {
     let unused = "Tombolo sees no more calls there";
     match brokers {
         Some([]) => format!("{unused}, so you can switch {cluster} off"),
-        None => format!("{unused}, so you can switch {cluster} off, unless it runs brokers; `--context` checks that"),
-        Some(brokers) => paint(Tone::Warn, &format!("{unused}, but {}", brokers_note(cluster, brokers))),
+        None => format!(
+            "{unused}, so you can switch {cluster} off, unless it runs brokers; `--context` checks that"
+        ),
+        Some(brokers) => paint(
+            Tone::Warn,
+            &format!("{unused}, but {}", brokers_note(cluster, brokers)),
+        ),
     }
 }
 
@@ -218,7 +228,11 @@ impl Outcome {
             remainder: None,
             rules: Rules::PublicCalls,
             unjudged: Vec::new(),
-            brokers: watched.view.of_cluster(&watched.cluster).ok().map(|one| one.brokers.clone()),
+            brokers: watched
+                .view
+                .of_cluster(&watched.cluster)
+                .ok()
+                .map(|one| one.brokers.clone()),
             cluster: watched.cluster.to_string(),
             result: "completed",
             reason: None,

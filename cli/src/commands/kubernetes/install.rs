@@ -8,7 +8,7 @@ use tombolo_install::objects::{FIRST_MINOR_WITH_POLICY, installer_objects, manif
 use tombolo_install::options::InstallOptions;
 use tombolo_install::permissions::{
     AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, NODE_MODE,
-    NODE_MODE_INSTALLER, PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
+    NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS, PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
 };
 use tombolo_install::platform::Platform;
 use tombolo_install::shell::cluster::Cluster;
@@ -127,7 +127,7 @@ fn explain(target: &Target) -> Result<()> {
         .chain(
             INSTALLER
                 .iter()
-                .chain([&PRIORITY_CLASS])
+                .chain([&PRIORITY_CLASS, &NODE_MODE_PRIORITY_CLASS])
                 .chain(MESH_INSTALLER)
                 .chain(CAPTURE_PROBE)
                 .chain(NODE_AGENT_INSTALLER)

@@ -7,6 +7,7 @@ use anyhow::Result;
 use tombolo_install::options::InstallOptions;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::join::{JoinRequest, join};
+use tombolo_install::shell::node_mode::waiting_workloads;
 use tombolo_install::shell::progress::Progress;
 use tombolo_install::shell::survey::Survey;
 use tombolo_install::shell::upgrade::upgradable;
@@ -49,6 +50,9 @@ pub(crate) async fn run(target: &Target, args: Upgrade) -> Result<ExitCode> {
     let mut moved = moved_traffic(installed.from, request.options.mesh);
     moved.extend(changed_imports(&cluster, installed.from).await);
     moved.extend(changed_policies(&cluster, installed.from, &request.options).await);
+    if request.options.node_mode {
+        moved.extend(waiting_workloads(&cluster, installed.from).await);
+    }
     progress.checked(&moved);
     let mut outcome = join(&cluster, &survey, &request, &mut progress).await;
     if let Ok(report) = &mut outcome {

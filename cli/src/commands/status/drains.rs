@@ -49,7 +49,10 @@ impl Drains {
             let question = Question {
                 cluster: &view.id,
                 members: records.members.keys().collect(),
-                forced: last.iter().find(|drain| drain.cluster == view.id).map_or(&none, |drain| &drain.staying),
+                forced: last
+                    .iter()
+                    .find(|drain| drain.cluster == view.id)
+                    .map_or(&none, |drain| &drain.staying),
                 is_closing: false,
             };
             DrainedItem {
@@ -60,10 +63,18 @@ impl Drains {
 
         let mut drain_waits = Vec::new();
         for drain in last.iter().filter(|drain| drain.end.is_none()) {
-            let pods = drain.preparation.iter().flat_map(|preparation| &preparation.waits);
+            let pods = drain
+                .preparation
+                .iter()
+                .flat_map(|preparation| &preparation.waits);
             drain_waits.extend(pods.map(ToString::to_string));
             if records.unix_ms >= drain.step_ends_ms() {
-                drain_waits.extend(drain.public_waits(records.unix_ms).iter().map(ToString::to_string));
+                drain_waits.extend(
+                    drain
+                        .public_waits(records.unix_ms)
+                        .iter()
+                        .map(ToString::to_string),
+                );
             }
         }
 

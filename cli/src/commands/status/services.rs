@@ -79,7 +79,9 @@ fn scaling_problem(export: &Export) -> Option<(String, &'static str)> {
         let message = "Tombolo cannot scale its workload".to_owned();
         return Some((message, "see the condition Scalable of its ServiceExport"));
     }
-    capacity.deployer.map(|deployer| (deployer.warning(), deployer.remedy()))
+    capacity
+        .deployer
+        .map(|deployer| (deployer.warning(), deployer.remedy()))
 }
 
 fn lacks_sidecars(export: &Export) -> Option<(String, &'static str)> {

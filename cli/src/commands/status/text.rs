@@ -92,7 +92,13 @@ pub(super) fn text(status: &Status) -> String {
         .clusters
         .iter()
         .filter_map(|status| drain_line(&status.cluster, drained))
-        .chain(status.drains.drain_waits.iter().map(|wait| format!("  waiting: {wait}")))
+        .chain(
+            status
+                .drains
+                .drain_waits
+                .iter()
+                .map(|wait| format!("  waiting: {wait}")),
+        )
         .chain(status.drains.roll_back_line())
         .collect();
     blocks.extend((!drains.is_empty()).then(|| drains.join("\n")));

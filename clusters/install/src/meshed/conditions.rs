@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use tombolo_kubernetes::desired::policy_status::{ACCEPTED, CONTROLLER, INVALID, RESOLVED_REFS};
+use tombolo_kubernetes::desired::policy_status::{ACCEPTED, CONTROLLER, INVALID, RESOLVED_REFS, UNPROTECTED};
 use tombolo_traffic::ObjectName;
 
 use super::coverage::elements;
@@ -17,6 +17,8 @@ pub struct Complaint {
     pub message: String,
     /// Whether the policy does not apply as written.
     pub is_invalid: bool,
+    /// Whether pods do not enforce it.
+    pub is_unenforced: bool,
 }
 
 /// The complaints about this `generation` of a policy.
@@ -28,8 +30,11 @@ pub fn review(policy: &ObjectName, generation: i64, status: &Value) -> BTreeSet<
         .flat_map(|owner| elements(&owner["conditions"]));
 
     let is_current = |condition: &&Value| condition["observedGeneration"] == generation;
-    let is_about_mistakes =
-        |condition: &&Value| condition["type"] == ACCEPTED || condition["type"] == RESOLVED_REFS;
+    let is_about_mistakes = |condition: &&Value| {
+        [ACCEPTED, RESOLVED_REFS, UNPROTECTED]
+            .iter()
+            .any(|name| condition["type"] == *name)
+    };
     let complaint = |condition: &Value| {
         let message = condition["message"]
             .as_str()
@@ -38,6 +43,7 @@ pub fn review(policy: &ObjectName, generation: i64, status: &Value) -> BTreeSet<
             policy: policy.clone(),
             message: message.to_owned(),
             is_invalid: condition["reason"] == INVALID,
+            is_unenforced: condition["type"] == UNPROTECTED,
         })
     };
     conditions

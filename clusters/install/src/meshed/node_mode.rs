@@ -64,6 +64,15 @@ impl NodeFacts {
                 ..
             }) => return (State::Starting, printable(problem)),
             Some(ProxyStatus::Joined {
+                tolerates_plain_callers: true,
+                ..
+            }) if !is_leaving => {
+                return (
+                    State::Starting,
+                    "has just joined, so plain callers still pass its policies".to_owned(),
+                );
+            }
+            Some(ProxyStatus::Joined {
                 plain_connections, ..
             }) if !is_leaving => *plain_connections,
             Some(ProxyStatus::Joined { .. }) => return (State::Starting, UNREQUESTED.to_owned()),
@@ -101,6 +110,7 @@ mod tests {
             let status = Some(ProxyStatus::Joined {
                 version: "0.5.0".to_owned(),
                 plain_connections,
+                tolerates_plain_callers: false,
                 problem: None,
             });
             let facts = NodeFacts {

@@ -9,7 +9,7 @@ use super::{NAME, Object, meta};
 use crate::options::InstallOptions;
 use crate::permissions::{
     AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, NODE_MODE,
-    NODE_MODE_INSTALLER, PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
+    NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS, PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
 };
 
 /// ServiceAccount of the pods.
@@ -55,6 +55,10 @@ pub fn installer_objects(options: &InstallOptions) -> Vec<Object> {
         .iter()
         .chain(AGENT)
         .chain((options.priority_class.as_deref() == Some(NAME)).then_some(&PRIORITY_CLASS))
+        .chain(
+            (options.node_mode && options.priority_class.as_deref() == Some(NAME))
+                .then_some(&NODE_MODE_PRIORITY_CLASS),
+        )
         .chain(mesh)
         .chain(node_agent)
         .chain(

@@ -129,6 +129,7 @@ fn values(options: &InstallOptions) -> Value {
     let gateway = json!({
         "service": service,
         "protocols": gateway.protocols.names(),
+        "protocolsPolicy": gateway.protocols_policy,
         "profile": gateway.profile,
         "stopDelaySeconds": gateway.stop_delay_seconds,
         "drainSeconds": gateway.drain_seconds,

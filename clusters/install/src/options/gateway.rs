@@ -60,6 +60,8 @@ pub struct Gateway {
     pub service: GatewayService,
     /// Transport protocols of tunnels.
     pub protocols: Protocols,
+    /// Whether rendered manifests have the admission policy that guards a change of `protocols`.
+    pub protocols_policy: bool,
     /// How often gateways ping each other.
     pub profile: Profile,
     /// How long a stopping gateway still accepts connections.
@@ -92,6 +94,7 @@ impl TryFrom<GatewayValues> for Gateway {
         let GatewayValues {
             service,
             protocols,
+            protocols_policy,
             profile,
             stop_delay_seconds,
             drain_seconds,
@@ -141,6 +144,7 @@ impl TryFrom<GatewayValues> for Gateway {
         Ok(Self {
             service,
             protocols,
+            protocols_policy,
             profile,
             stop_delay_seconds: within(
                 "gateway.stopDelaySeconds",

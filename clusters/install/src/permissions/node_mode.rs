@@ -59,3 +59,13 @@ pub const NODE_MODE_INSTALLER: &[Permission] = &[
         why: "node mode: removes the key of tickets",
     },
 ];
+
+/// Permission for the PriorityClass of the node agents. Another `priorityClassName` makes it needless.
+pub const NODE_MODE_PRIORITY_CLASS: Permission = Permission {
+    scope: Scope::Cluster,
+    group: "scheduling.k8s.io",
+    resources: &["priorityclasses"],
+    names: &[OBJECT_NAME],
+    verbs: ALL_VERBS,
+    why: "node mode: keeps a rollout of the node agents from preempting applications",
+};

@@ -179,6 +179,7 @@ pub async fn join(
             node_mode::release_pods(cluster.client(), options.namespace.as_str(), progress).await?;
         }
         unneeded.extend(crate::objects::node_mode_names(options.namespace.as_str()));
+        unneeded.extend(priority::of_node_mode(cluster).await?);
     }
     if options.node_agent.is_none() && survey.foreign.is_none() {
         let agents = node_agent::installed_objects(cluster, options.namespace.as_str()).await?;

@@ -177,9 +177,10 @@ pub async fn leave(
     plan.extend(node_agents.iter().cloned());
     plan.extend(protocols_policy(cluster).await?);
     plan.extend(leave_plan::objects(&installed, own_namespace, purged));
-    if !priority::can_be_deleted(cluster).await? {
+    if !priority::can_be_deleted(cluster, NAME).await? {
         plan.retain(|object| object.kind != "PriorityClass");
     }
+    plan.extend(priority::of_node_mode(cluster).await?);
 
     if request.dry_run {
         if let Some(warning) = &warning {

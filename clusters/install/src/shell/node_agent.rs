@@ -9,9 +9,10 @@ use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 use kube::runtime::wait::await_condition;
 use tokio::time::timeout;
+use tombolo_clusterset::shortened_list;
 
 use super::cluster::Cluster;
-use super::error::{Error, is_absent, watch_failed};
+use super::error::{Error, is_absent, is_forbidden, watch_failed};
 use super::list;
 use super::progress::Progress;
 use crate::objects::{NAME, NODE_AGENT, Object, POD_SECURITY, node_agent_names, node_agent_namespace};
@@ -19,6 +20,12 @@ use crate::pod_state::{PodState, is_restarting, pod_state};
 
 /// The longest wait of `join`. A node that is down never gets its agent.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The remedy for [`waiting_nodes`].
+pub const MAKE_ROOM: &str = "free the requests of one node agent there, or replace these nodes; an old agent serves its pods meanwhile";
+
+/// Most nodes that a message names.
+const NAMED_MAX: usize = 10;
 
 /// Waits until each node has an agent of this version. Agents that cannot work are an error; slow or lost nodes are none.
 pub(super) async fn wait(
@@ -43,6 +50,10 @@ pub(super) async fn wait(
     if let Some(problem) = problem(cluster, own_namespace).await? {
         let why = format!("{problem}; {advice}");
         return Err(Error::Stuck { what, why });
+    }
+    if let Some(waiting) = waiting_nodes(cluster, own_namespace).await? {
+        progress.action_required(&format!("{waiting}; {MAKE_ROOM}"));
+        return Ok(());
     }
     progress.action_required(&format!(
         "some nodes have no node agent yet, so new pods with a sidecar wait there; {advice}"
@@ -84,6 +95,47 @@ pub async fn problem(cluster: &Cluster, own_namespace: &str) -> Result<Option<St
         Err(error) if is_absent(&error) => Ok(None),
         read => read.map_err(|error| Error::api(format!("read the node agents in {namespace}"), &error)),
     }
+}
+
+/// Names the nodes that have no room for their new agent. None also if the account may not see the agents.
+///
+/// # Errors
+/// If the API server does not answer.
+pub async fn waiting_nodes(cluster: &Cluster, own_namespace: &str) -> Result<Option<String>, Error> {
+    let namespace = node_agent_namespace(own_namespace);
+    let pods = Api::<Pod>::namespaced(cluster.client(), &namespace);
+
+    match list::all(&pods, ListParams::default().fields("spec.nodeName="), full_node).await {
+        Ok(nodes) if nodes.is_empty() => Ok(None),
+        Ok(nodes) => Ok(Some(format!(
+            "the new node agent has no room on {}",
+            shortened_list(&nodes, NAMED_MAX)
+        ))),
+        Err(error) if is_forbidden(&error) => Ok(None),
+        Err(error) => Err(Error::api(format!("read the node agents in {namespace}"), &error)),
+    }
+}
+
+/// A DaemonSet names the node of each pod in its affinity.
+fn full_node(pod: Pod) -> Option<String> {
+    let conditions = pod.status?.conditions?;
+    conditions
+        .iter()
+        .find(|one| one.reason.as_deref() == Some("Unschedulable"))?;
+
+    let required = pod
+        .spec?
+        .affinity?
+        .node_affinity?
+        .required_during_scheduling_ignored_during_execution?;
+    required
+        .node_selector_terms
+        .into_iter()
+        .next()?
+        .match_fields?
+        .pop()?
+        .values?
+        .pop()
 }
 
 fn failure(pod: Pod) -> Option<String> {

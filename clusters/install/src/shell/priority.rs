@@ -1,10 +1,12 @@
 //! Tombolo's own PriorityClasses. Accounts of releases before 0.5 may not write them, and must still be able to
 //! upgrade and to leave.
 
+use tombolo_clusterset::node_mode::OBJECT_NAME;
+
 use super::cluster::Cluster;
 use super::error::{Error, is_forbidden};
 use super::{apply, survey};
-use crate::objects::{NAME, priority_class_name};
+use crate::objects::{Object, priority_class};
 use crate::permissions::{AccessReview, PRIORITY_CLASS};
 use crate::preflight::Finding;
 
@@ -28,13 +30,20 @@ pub(super) async fn remove_if_forbidden(
     )))
 }
 
-/// Whether Tombolo has created the class of a member, and the user may delete it.
-pub(super) async fn can_be_deleted(cluster: &Cluster) -> Result<bool, Error> {
-    let class = priority_class_name();
+/// The class of the node agents, if it can be deleted.
+pub(super) async fn of_node_mode(cluster: &Cluster) -> Result<Option<Object>, Error> {
+    Ok(can_be_deleted(cluster, OBJECT_NAME)
+        .await?
+        .then(|| priority_class(OBJECT_NAME)))
+}
+
+/// Whether Tombolo has created the class with this `name`, and the user may delete it.
+pub(super) async fn can_be_deleted(cluster: &Cluster, name: &'static str) -> Result<bool, Error> {
+    let class = priority_class(name);
 
     match apply::api(cluster.client(), &class).get_opt(&class.name).await {
         Ok(Some(found)) if !apply::is_foreign(&class, &found) => {
-            is_allowed(cluster, NAME, &["list", "watch", "delete"]).await
+            is_allowed(cluster, name, &["list", "watch", "delete"]).await
         }
         Err(error) if !is_forbidden(&error) => Err(Error::api(format!("read {class}"), &error)),
         _ => Ok(false),

@@ -56,7 +56,20 @@ impl Cache {
         let policy = fingerprint(&object.name.to_string(), &object.spec);
         let with_sidecar = || pods.iter().filter(|(_, pod)| pod.has_sidecar());
         let unconfirmed = with_sidecar().filter(|(id, _)| self.confirmations.is_missing(id, policy));
+
+        // A policy for the whole mesh also selects the namespaces outside it.
+        let is_mesh_wide = targets.is_none() && namespace.as_str() == ROOT_NAMESPACE;
+        let lacks_sidecar =
+            !is_mesh_wide && pods.iter().any(|(_, pod)| !pod.has_sidecar() && !pod.opts_out());
+        let restricts = object.spec.get("rules").is_some()
+            || object.spec.get("tokens").is_some()
+            || object.spec["egress"] == "Registered"
+            || ["Strict", "EndToEnd"]
+                .iter()
+                .any(|mode| object.spec["mtls"] == *mode);
+
         Some(Enforcement {
+            has_unprotected_pods: restricts && (lacks_sidecar || unconfirmed.clone().next().is_some()),
             selected: pods.len(),
             with_sidecar: with_sidecar().count(),
             unconfirmed: unconfirmed

@@ -8,7 +8,8 @@ use kube::core::PartialObjectMeta;
 use kube::runtime::watcher::Event;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::endpoint::share_labels;
-use tombolo_clusterset::mesh::SIDECAR_LABEL;
+use tombolo_clusterset::mesh::{DISABLED, MESH_LABEL, SIDECAR_LABEL};
+use tombolo_clusterset::node_mode::STATUS_ANNOTATION;
 use tombolo_clusterset::policy::subset_labels;
 use tombolo_discovery::manifest::SliceManifest;
 
@@ -22,11 +23,15 @@ use super::{Cache, Effects, id_of};
 pub struct PodLabels(Box<str>);
 
 impl PodLabels {
-    /// The labels of `pod`.
+    /// The labels of `pod`. After node mode has gone, nobody may remove the label of a pod whose proxy has ended.
     #[must_use]
-    pub fn read(pod: &PartialObjectMeta<Pod>) -> Self {
+    pub fn read(pod: &PartialObjectMeta<Pod>, has_node_mode: bool) -> Self {
+        let annotations = pod.metadata.annotations.as_ref();
+        let is_stale = !has_node_mode && annotations.is_some_and(|all| all.contains_key(STATUS_ANNOTATION));
+
         let labels = pod.metadata.labels.iter().flatten();
         let lines: String = labels
+            .filter(|(name, _)| !is_stale || *name != SIDECAR_LABEL)
             .flat_map(|(name, value)| [name, "=", value, "\n"])
             .collect();
         Self(lines.into())
@@ -34,6 +39,12 @@ impl PodLabels {
 
     pub(super) fn has_sidecar(&self) -> bool {
         self.has(SIDECAR_LABEL)
+    }
+
+    pub(super) fn opts_out(&self) -> bool {
+        self.0
+            .lines()
+            .any(|line| line.split_once('=') == Some((MESH_LABEL, DISABLED)))
     }
 
     pub(super) fn has(&self, label: &str) -> bool {
@@ -56,7 +67,7 @@ impl Cache {
     pub fn pod_labels_event(&mut self, event: Event<PartialObjectMeta<Pod>>, effects: &mut Effects) {
         let changed = self
             .pod_labels
-            .apply_event(event, |pod| Some(PodLabels::read(pod)));
+            .apply_event(event, |pod| Some(PodLabels::read(pod, self.has_node_mode)));
         if !self.initial_reported {
             return;
         }

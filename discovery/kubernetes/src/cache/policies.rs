@@ -12,7 +12,7 @@ use tombolo_traffic_api::kinds::is_only_for_gateways;
 use super::store::{ObjectChange, ObjectId, Store};
 use super::{Cache, Effects, WorkItem};
 use crate::api::plural;
-use crate::desired::policy_status::{CONTROLLER, PolicyState};
+use crate::desired::policy_status::{CONTROLLER, PolicyState, is_route};
 use crate::observe::{self, InvalidObject};
 
 /// A cached policy.
@@ -92,6 +92,15 @@ pub(super) fn status_item(kind: Kind, id: &ObjectId) -> Option<WorkItem> {
 impl Cache {
     /// Applies an event of the watch for policies of `kind`.
     pub fn policy_event(&mut self, kind: Kind, event: Event<DynamicObject>, effects: &mut Effects) {
+        if is_route(kind) {
+            let routes = self.edge_routes.entry(kind).or_default();
+            if !routes.apply_event(event.clone(), |_| Some(())).is_empty() {
+                effects
+                    .dirty
+                    .extend(self.statuses_of(|state| !state.routes().is_empty()));
+            }
+        }
+
         let Some(store) = self.policies.get_mut(&kind) else {
             return;
         };
@@ -176,6 +185,31 @@ impl Cache {
     pub fn lacks_edge(&self, namespace: &Namespace, gateway: &str) -> bool {
         let mut services = self.services.in_namespace(namespace.as_str());
         services.all(|(_, service)| service.edge() != Some(gateway))
+    }
+
+    /// Whether this route does not exist.
+    #[must_use]
+    pub fn lacks_route(&self, namespace: &Namespace, (kind, name): &(Kind, String)) -> bool {
+        let id = ObjectId::new(namespace.as_str(), name);
+        self.edge_routes
+            .get(kind)
+            .is_none_or(|routes| routes.get(&id).is_none())
+    }
+
+    /// The access policies whose status says that pods do not enforce them, as `NAMESPACE/NAME`.
+    pub fn unenforced_policies(&self) -> impl Iterator<Item = String> {
+        let all = self
+            .policies
+            .get(&Kind::AccessPolicy)
+            .into_iter()
+            .flat_map(Store::iter);
+        all.filter(|(_, policy)| {
+            policy
+                .state
+                .as_deref()
+                .is_some_and(PolicyState::has_unprotected_pods)
+        })
+        .map(|(id, _)| format!("{}/{}", id.namespace, id.name))
     }
 
     fn statuses_of(&self, is_wanted: impl Fn(&PolicyState) -> bool) -> impl Iterator<Item = WorkItem> {

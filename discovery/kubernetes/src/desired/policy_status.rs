@@ -25,6 +25,8 @@ const PODS_NAMED: usize = 5;
 /// The condition that says whether a policy applies, and what has no effect.
 pub const ACCEPTED: &str = "Accepted";
 const ENFORCED: &str = "Enforced";
+/// The condition that a restriction has while pods do not enforce it.
+pub const UNPROTECTED: &str = "Unprotected";
 /// The condition that says whether its backends and targets exist.
 pub const RESOLVED_REFS: &str = "ResolvedRefs";
 
@@ -43,6 +45,8 @@ pub struct PolicyState {
     targets: Vec<ServiceKey>,
     /// The names of the Gateways there.
     gateways: Vec<String>,
+    /// The routes there.
+    routes: Vec<(Kind, String)>,
     status: Value,
 }
 
@@ -66,6 +70,8 @@ pub struct Review<'a> {
     pub findings: &'a [Finding],
     /// A Gateway in `targetRefs` that the edge does not serve.
     pub missing_gateway: Option<&'a str>,
+    /// A route in `targetRefs` that does not exist.
+    pub missing_route: Option<&'a (Kind, String)>,
     /// None if the policy protects no pods.
     pub enforcement: Option<&'a Enforcement>,
 }
@@ -79,6 +85,8 @@ pub struct Enforcement {
     pub with_sidecar: usize,
     /// Those whose sidecar runs and has not confirmed the policy, as `NAMESPACE/NAME`.
     pub unconfirmed: Vec<String>,
+    /// Whether the policy restricts calls, and a pod that has not opted out does not enforce it.
+    pub has_unprotected_pods: bool,
 }
 
 /// Whether a condition holds, its reason and its message.
@@ -120,6 +128,7 @@ impl PolicyState {
                 .filter(|target| target["kind"] == "Gateway")
                 .filter_map(|target| target["name"].as_str().map(str::to_owned))
                 .collect(),
+            routes: targets.iter().filter_map(read_route).collect(),
             status: data.get("status").cloned().unwrap_or_default(),
         })
     }
@@ -136,6 +145,19 @@ impl PolicyState {
     #[must_use]
     pub fn gateways(&self) -> &[String] {
         &self.gateways
+    }
+
+    /// The routes that it targets, also in its own namespace.
+    #[must_use]
+    pub fn routes(&self) -> &[(Kind, String)] {
+        &self.routes
+    }
+
+    /// Whether it has the condition [`UNPROTECTED`].
+    #[must_use]
+    pub fn has_unprotected_pods(&self) -> bool {
+        let mut conditions = self.status["conditions"].as_array().into_iter().flatten();
+        conditions.any(|condition| condition["type"] == UNPROTECTED)
     }
 
     /// The status that the policy should have. None if it has it. `exists` tells whether there is a service with a port of this
@@ -157,6 +179,13 @@ impl PolicyState {
                 self.conditions(&self.status["conditions"], verdicts.into_iter().collect(), now),
             )
         } else {
+            let unprotected = review
+                .enforcement
+                .filter(|pods| pods.has_unprotected_pods)
+                .map(|pods| {
+                    let (_, reason, message) = enforced(pods);
+                    (UNPROTECTED, (true, reason, message))
+                });
             let enforced = review.enforcement.map(|pods| (ENFORCED, enforced(pods)));
             let missing = self
                 .missing_target(review, &exists)
@@ -164,6 +193,7 @@ impl PolicyState {
             let verdicts = [(ACCEPTED, self.accepted_unless_overruled(review))]
                 .into_iter()
                 .chain(enforced)
+                .chain(unprotected)
                 .chain(missing);
             let conditions = self.conditions(&self.status["conditions"], verdicts.collect(), now);
             ("conditions", conditions)
@@ -287,6 +317,10 @@ impl PolicyState {
             let message = format!("there is no Gateway {name} that Tombolo serves in this namespace");
             return Some((false, "TargetNotFound", message));
         }
+        if let Some((kind, name)) = review.missing_route {
+            let message = format!("there is no {} {name} in this namespace", kind.as_str());
+            return Some((false, "TargetNotFound", message));
+        }
 
         let missing = self.targets.iter().find(|service| !exists(service, None, None))?;
         Some((false, "TargetNotFound", format!("there is no service {missing}")))
@@ -296,7 +330,7 @@ impl PolicyState {
     fn conditions(&self, before: &Value, verdicts: Vec<(&str, Verdict)>, now: jiff::Timestamp) -> Vec<Value> {
         let before = before.as_array().map_or(&[][..], Vec::as_slice);
         let is_own = |condition: &&Value| {
-            [ACCEPTED, ENFORCED, RESOLVED_REFS]
+            [ACCEPTED, ENFORCED, UNPROTECTED, RESOLVED_REFS]
                 .iter()
                 .any(|name| condition["type"] == *name)
         };
@@ -348,6 +382,13 @@ fn read_target(target: &Value, namespace: &str) -> Option<ServiceKey> {
     Some(ServiceKey::new(Namespace::parse(namespace).ok()?, name))
 }
 
+fn read_route(target: &Value) -> Option<(Kind, String)> {
+    let kind = [Kind::HttpRoute, Kind::GrpcRoute]
+        .into_iter()
+        .find(|kind| target["kind"] == kind.as_str())?;
+    Some((kind, target["name"].as_str()?.to_owned()))
+}
+
 fn enforced(pods: &Enforcement) -> Verdict {
     let selected = pods.selected;
     let enforcing = pods.with_sidecar - pods.unconfirmed.len();
@@ -369,7 +410,9 @@ fn enforced(pods: &Enforcement) -> Verdict {
     }
 }
 
-fn is_route(kind: Kind) -> bool {
+/// Whether objects of `kind` are routes of Gateway API.
+#[must_use]
+pub fn is_route(kind: Kind) -> bool {
     matches!(kind, Kind::HttpRoute | Kind::GrpcRoute)
 }
 
@@ -407,6 +450,7 @@ mod tests {
         warnings: &[],
         findings: &[],
         missing_gateway: None,
+        missing_route: None,
         enforcement: None,
     };
 
@@ -484,6 +528,7 @@ mod tests {
             warnings: &[],
             findings: &[],
             missing_gateway: None,
+            missing_route: None,
             enforcement: None,
         };
         let named =
@@ -571,6 +616,7 @@ mod tests {
             warnings: &warnings,
             findings: &[],
             missing_gateway: None,
+            missing_route: None,
             enforcement: None,
         };
         let second = next(&route(&web, &web, &status), review, 2).unwrap();
@@ -629,6 +675,7 @@ mod tests {
             warnings: &[],
             findings: &[],
             missing_gateway: None,
+            missing_route: None,
             enforcement: None,
         };
         let next = |state: &PolicyState| state.next_status(Kind::TrafficPolicy, refused, |_, _, _| true, now);

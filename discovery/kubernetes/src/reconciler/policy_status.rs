@@ -51,6 +51,10 @@ impl Reconciler {
         let mut gateways = state.gateways().iter().map(String::as_str);
         let review = Review {
             missing_gateway: gateways.find(|gateway| self.cache.lacks_edge(&name.namespace, gateway)),
+            missing_route: state
+                .routes()
+                .iter()
+                .find(|route| self.cache.lacks_route(&name.namespace, route)),
             problem,
             warnings: &warnings,
             findings: self.findings.by_policy.get(name).map_or(&[], Vec::as_slice),
@@ -90,6 +94,12 @@ impl Reconciler {
     #[must_use]
     pub fn lagging_sidecars(&self) -> Vec<String> {
         self.cache.confirmations.lagging()
+    }
+
+    /// The access policies that pods do not enforce.
+    #[must_use]
+    pub fn unenforced_policies(&self) -> Vec<String> {
+        self.cache.unenforced_policies().collect()
     }
 
     /// Whether callers in this cluster know a service with a port of this number and name.

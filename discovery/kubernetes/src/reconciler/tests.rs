@@ -32,6 +32,7 @@ impl Test {
     fn idle() -> Self {
         let begin = Instant::now();
         let config = ReconcilerConfig {
+            node_mode: false,
             system: Namespace::parse("tombolo-system").unwrap(),
             local_first: true,
             istio_kinds: false,

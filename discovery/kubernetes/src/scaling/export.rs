@@ -202,13 +202,17 @@ impl ScaledExport {
     }
 
     fn note_manager(&mut self, reading: &Reading, now: Instant) {
-        let seen = reading.minimum_manager.as_ref().or(reading.replicas_manager.as_ref());
+        let seen = reading
+            .minimum_manager
+            .as_ref()
+            .or(reading.replicas_manager.as_ref());
         let may_be_hidden = reading.workload.autoscaler.is_none() && self.floor.has_added();
 
         if let Some(manager) = seen {
             self.manager = Some((manager.clone(), now));
         } else {
-            self.manager.take_if(|(_, at)| !may_be_hidden || now >= *at + MANAGER_REMEMBERED_FOR);
+            self.manager
+                .take_if(|(_, at)| !may_be_hidden || now >= *at + MANAGER_REMEMBERED_FOR);
         }
     }
 
@@ -226,7 +230,10 @@ impl ScaledExport {
                 .step(self.request.as_ref()?.range, workload, service?, situation)
         }?;
 
-        if self.last_write.is_some_and(|(last, at)| last == write && situation.now < at + REWRITE_EVERY) {
+        if self
+            .last_write
+            .is_some_and(|(last, at)| last == write && situation.now < at + REWRITE_EVERY)
+        {
             return None;
         }
         self.read_at = None;
@@ -288,7 +295,9 @@ impl ScaledExport {
             message = format!("{message}; warning: {}", manager.warning());
         }
         if self.missing_since.is_some() && cover > 0 {
-            message.push_str("; the annotations are gone, but the pods stay until no cluster is drained or lost");
+            message.push_str(
+                "; the annotations are gone, but the pods stay until no cluster is drained or lost",
+            );
         }
 
         Some(Status {
@@ -349,7 +358,11 @@ mod tests {
         let now = Instant::now();
         let mut tracked = ScaledExport::new(serde_json::from_str(RAISED).unwrap(), now);
 
-        for (gets_moved_calls, after) in [(true, Duration::ZERO), (true, RELEASE_PATIENCE), (false, RELEASE_PATIENCE)] {
+        for (gets_moved_calls, after) in [
+            (true, Duration::ZERO),
+            (true, RELEASE_PATIENCE),
+            (false, RELEASE_PATIENCE),
+        ] {
             tracked.follow(None, gets_moved_calls, now + after);
             assert_eq!(tracked.is_releasing(), !gets_moved_calls);
         }

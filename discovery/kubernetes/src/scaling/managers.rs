@@ -79,8 +79,16 @@ impl Manager {
 
     /// For the status of the export.
     pub(crate) fn warning(&self) -> String {
-        let Self { deployer, name, field } = self;
-        format!("{} (field manager {name} of {field}); {}", deployer.warning(), deployer.remedy())
+        let Self {
+            deployer,
+            name,
+            field,
+        } = self;
+        format!(
+            "{} (field manager {name} of {field}); {}",
+            deployer.warning(),
+            deployer.remedy()
+        )
     }
 }
 
@@ -98,7 +106,9 @@ pub(crate) fn without_own_entry(
     }
 
     let applied = before.iter().filter(|entry| is_server_side(entry));
-    let updated = entries.iter().filter(|entry| !is_server_side(entry) && !is_own(entry));
+    let updated = entries
+        .iter()
+        .filter(|entry| !is_server_side(entry) && !is_own(entry));
     Some(applied.chain(updated).cloned().collect())
 }
 
@@ -121,7 +131,13 @@ mod tests {
             ("helm", "Apply", "f:maxReplicas", None, None),
             ("pulumi", "Apply", "f:minReplicas", None, Some(Deployer::Other)),
             ("kubectl-edit", "Update", "f:minReplicas", None, None),
-            ("argocd-controller", "Update", "f:minReplicas", Some(json!({})), None),
+            (
+                "argocd-controller",
+                "Update",
+                "f:minReplicas",
+                Some(json!({})),
+                None,
+            ),
             (
                 "argocd-controller",
                 "Update",
@@ -149,10 +165,18 @@ mod tests {
 
         for (manager, autoscaler, expected) in [
             (r#""kustomize-controller""#, Some(hpa), Some(Deployer::Flux)),
-            (r#""argocd-controller" using apps/v1"#, None, Some(Deployer::ArgoCd)),
+            (
+                r#""argocd-controller" using apps/v1"#,
+                None,
+                Some(Deployer::ArgoCd),
+            ),
             (r#""argocd-controller" using apps/v1"#, Some(hpa), None),
             (r#""kubectl" with subresource "scale" using apps/v1"#, None, None),
-            (r#""tombolo-scaler" with subresource "scale" using apps/v1"#, None, None),
+            (
+                r#""tombolo-scaler" with subresource "scale" using apps/v1"#,
+                None,
+                None,
+            ),
         ] {
             let workload = Workload {
                 replicas: 1,

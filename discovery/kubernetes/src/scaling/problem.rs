@@ -12,7 +12,9 @@ pub enum Problem {
     Annotation(#[from] RequestError),
     #[error("{0} does not exist in this namespace; create it, or correct tombolo.io/scale")]
     NotFound(Target),
-    #[error("hpa/{0} scales no Deployment, and Tombolo scales nothing else; name another one in tombolo.io/scale")]
+    #[error(
+        "hpa/{0} scales no Deployment, and Tombolo scales nothing else; name another one in tombolo.io/scale"
+    )]
     NoDeployment(String),
     #[error("the Service does not select the pods of {0}; correct tombolo.io/scale")]
     OtherPods(Target),

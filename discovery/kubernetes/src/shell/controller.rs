@@ -202,6 +202,7 @@ impl Controller {
                     let answers = answers.map_err(|error| format!("the task that asks `mesh` panicked: {error}"))?;
                     self.reconciler.set_confirmations(answers, self.now().into_std());
                     self.metrics.set_lagging_sidecars(self.reconciler.lagging_sidecars());
+                    self.metrics.set_unenforced_policies(self.reconciler.unenforced_policies());
                     state.ask_at = Some(self.now() + confirmations::ASK_EVERY);
                 }
                 () = at(state.ask_at) => state.ask_at = None,
@@ -367,6 +368,7 @@ impl Controller {
         // Another replica may have changed the gateway ports, so the allocator is discarded.
         self.reconciler.step_down();
         self.metrics.set_lagging_sidecars(Vec::new());
+        self.metrics.set_unenforced_policies(Vec::new());
         if leads {
             self.read_port_records(state);
         }

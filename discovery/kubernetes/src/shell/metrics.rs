@@ -25,14 +25,21 @@ pub(super) struct WatchLabels {
     kind: &'static str,
 }
 
-/// Most sidecars that the gauge `sidecar_lags` names.
-const SIDECARS_NAMED: usize = 50;
+/// Most sidecars or policies that one gauge names.
+const NAMED_MAX: usize = 50;
 
 /// Labels of the gauge `sidecar_lags`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct SidecarLabels {
     /// `NAMESPACE/NAME` of the pod.
     sidecar: String,
+}
+
+/// Labels of the gauge `policy_unenforced`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct PolicyLabels {
+    /// `NAMESPACE/NAME` of the AccessPolicy.
+    policy: String,
 }
 
 /// Labels of the gauges about floors.
@@ -55,6 +62,7 @@ pub(super) struct Metrics {
     pub(super) event_failures: Counter,
     pub(super) names_resolve: Gauge,
     sidecar_lags: Family<SidecarLabels, Gauge>,
+    policy_unenforced: Family<PolicyLabels, Gauge>,
     writes: Family<WriteLabels, Counter>,
     watch_failures: Family<WatchLabels, Counter>,
 }
@@ -81,6 +89,10 @@ impl Metrics {
             missing_replicas: registry.add(
                 "missing_replicas",
                 "The needed pods of a floor that are not ready (reported by the leader)",
+            ),
+            policy_unenforced: registry.add(
+                "policy_unenforced",
+                "1 for each restriction that pods do not enforce, up to 50 (reported by the leader)",
             ),
             sidecar_lags: registry.add(
                 "sidecar_lags",
@@ -114,9 +126,18 @@ impl Metrics {
 
     pub(super) fn set_lagging_sidecars(&self, pods: Vec<String>) {
         self.sidecar_lags.clear();
-        for sidecar in pods.into_iter().take(SIDECARS_NAMED) {
+        for sidecar in pods.into_iter().take(NAMED_MAX) {
             self.sidecar_lags
                 .get_or_create_owned(&SidecarLabels { sidecar })
+                .set(1);
+        }
+    }
+
+    pub(super) fn set_unenforced_policies(&self, policies: Vec<String>) {
+        self.policy_unenforced.clear();
+        for policy in policies.into_iter().take(NAMED_MAX) {
+            self.policy_unenforced
+                .get_or_create_owned(&PolicyLabels { policy })
                 .set(1);
         }
     }

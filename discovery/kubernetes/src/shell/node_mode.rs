@@ -1,5 +1,6 @@
 //! Answers node agents, and writes what they report into their pods. Every replica does so for the node agents that ask it.
 
+mod leaving;
 mod rollouts;
 mod setup;
 mod watches;
@@ -69,6 +70,7 @@ impl NodeMode {
                 system: system.clone(),
                 pods: None,
                 namespaces: None,
+                confirmed: Arc::default(),
                 key: None,
             }),
             tokens,
@@ -85,6 +87,7 @@ impl NodeMode {
             rollouts::complete(Api::namespaced(self.client.clone(), &of_agents)),
             watches::pods(&self.client, &self.table),
             watches::namespaces(&self.client, &self.table),
+            leaving::confirm(&self.client, &self.table),
             setup::keep(&self.client, &self.table),
         );
     }
@@ -113,10 +116,17 @@ impl NodeMode {
         else {
             return Ok(());
         };
+        let waits = pod.has_init_container && matches!(status, Some(ProxyStatus::NotJoined { .. }));
+        let remedy = match waits {
+            true => {
+                ". The pod waits; to start it without the mesh, give it the label tombolo.io/mesh=disabled"
+            }
+            false => "",
+        };
         let event = Event {
             type_: EventType::Warning,
             reason: "MeshProxyUnavailable".to_owned(),
-            note: Some(format!("the pod has no working proxy: {problem}")),
+            note: Some(format!("the pod has no working proxy: {problem}{remedy}")),
             action: "JoinMesh".to_owned(),
             secondary: None,
         };
@@ -162,10 +172,12 @@ impl NodeAgents for NodeMode {
 
         let pods = table.on(node).cloned();
         let namespaces = table.namespaces.clone();
+        let confirmed = Arc::clone(&table.confirmed);
         let node = node.to_owned();
         // `Arc` compares the pointers first, so a change on another node costs little.
-        let has_changed =
-            move |table: &NodeTable| table.on(&node) != pods.as_ref() || table.namespaces != namespaces;
+        let has_changed = move |table: &NodeTable| {
+            table.on(&node) != pods.as_ref() || table.namespaces != namespaces || table.confirmed != confirmed
+        };
         Ok((
             list,
             Box::pin(async move { drop(changes.wait_for(has_changed).await) }),

@@ -342,6 +342,7 @@ impl Platform for Kubernetes {
             tasks.spawn(scaler.run(view.clone(), drill, leader_watch.clone()));
 
             let config = ReconcilerConfig {
+                node_mode: section.node_mode,
                 system: system.clone(),
                 local_first: section.local_first,
                 istio_kinds: section.istio_kinds,

@@ -212,11 +212,18 @@ impl Scaler {
                 continue;
             };
             let shared = namespaces.entry(&key.namespace);
-            let workloads = Arc::clone(shared.or_insert_with(|| Arc::new(Workloads::new(&self.client, &key.namespace))));
+            let workloads =
+                Arc::clone(shared.or_insert_with(|| Arc::new(Workloads::new(&self.client, &key.namespace))));
             let job = async move {
                 let service = (!tracked.is_releasing()).then_some(&key.name);
                 let result = workloads
-                    .examine(&target, service, ready, tracked.is_permitted, tracked.reading.as_ref())
+                    .examine(
+                        &target,
+                        service,
+                        ready,
+                        tracked.is_permitted,
+                        tracked.reading.as_ref(),
+                    )
                     .await;
                 tracked.read(result, now);
             };
@@ -256,7 +263,8 @@ impl Scaler {
             tracing::info!(export = %key, workload = %target, ?write, "scaling a workload");
 
             let workloads = Workloads::new(&self.client, &key.namespace);
-            let job = async move { tracked.written(write, workloads.write(&target, &reading, write).await, now) };
+            let job =
+                async move { tracked.written(write, workloads.write(&target, &reading, write).await, now) };
             jobs.push(job.boxed());
         }
         run_all(jobs).await;
@@ -328,7 +336,10 @@ impl Scaler {
                 .get_or_create_owned(&labels(key))
                 .set(memory.floor.into());
             let missing = self.tracked.get(key).map_or(0, ScaledExport::missing_replicas);
-            self.metrics.missing_replicas.get_or_create_owned(&labels(key)).set(missing.into());
+            self.metrics
+                .missing_replicas
+                .get_or_create_owned(&labels(key))
+                .set(missing.into());
             self.measured.insert(key.clone());
             capacities.extend(
                 memory

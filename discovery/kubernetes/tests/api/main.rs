@@ -65,6 +65,7 @@ fn show_logs() {
         let identity = telemetry::Identity {
             role: "test".to_owned(),
             cluster: String::new(),
+            member: String::new(),
             version: String::new(),
         };
         // Every test asks for it, and the first one gets it.

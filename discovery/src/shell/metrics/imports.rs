@@ -59,7 +59,11 @@ fn encode_endpoints(snapshot: &Snapshot, encoder: &mut DescriptorEncoder<'_>) ->
         let service = import.key.to_string();
         for (cluster, imported) in &import.clusters {
             metric
-                .encode_family(&[("service", service.as_str()), ("cluster", cluster.as_str()), ("member", cluster.as_str())])?
+                .encode_family(&[
+                    ("service", service.as_str()),
+                    ("cluster", cluster.as_str()),
+                    ("member", cluster.as_str()),
+                ])?
                 .encode_gauge(&gauge(ready_pods(&imported.slices)))?;
         }
     }

@@ -63,8 +63,14 @@ impl fmt::Display for PublicWait<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { drained, gateway, .. } = self;
         match self.still_arrive {
-            true => write!(f, "public calls to the Gateway {gateway} have reached {drained} until lately"),
-            false => write!(f, "public calls to the Gateway {gateway} have left {drained}, but reach no other cluster"),
+            true => write!(
+                f,
+                "public calls to the Gateway {gateway} have reached {drained} until lately"
+            ),
+            false => write!(
+                f,
+                "public calls to the Gateway {gateway} have left {drained}, but reach no other cluster"
+            ),
         }
     }
 }
@@ -79,7 +85,10 @@ impl Drain {
 
         let duration = self.schedule.step_duration;
         let now_ms = now_ms.min(self.public_wait_ends_ms());
-        let unjudged = self.public.iter().filter(|calls| !calls.are_judged(duration, now_ms));
+        let unjudged = self
+            .public
+            .iter()
+            .filter(|calls| !calls.are_judged(duration, now_ms));
         let waits = unjudged.map(|calls| PublicWait {
             drained: &self.cluster,
             gateway: &calls.gateway,

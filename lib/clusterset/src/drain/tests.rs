@@ -94,9 +94,15 @@ fn the_last_step_waits_for_public_calls() {
     assert_eq!(last_step(100, after(0, [0, 100])), (60, String::new()));
     assert_eq!(last_step(100, after(150, [5, 95])), (210, String::new()));
 
-    for (later, reason) in [([30, 70], "have reached home"), ([0, 0], "reach no other cluster")] {
+    for (later, reason) in [
+        ([30, 70], "have reached home"),
+        ([0, 0], "reach no other cluster"),
+    ] {
         let (seconds, unjudged) = last_step(100, after(150, later));
-        assert!(seconds == 660 && unjudged.contains(reason), "{seconds} s: {unjudged}");
+        assert!(
+            seconds == 660 && unjudged.contains(reason),
+            "{seconds} s: {unjudged}"
+        );
     }
 }
 

@@ -142,8 +142,16 @@ impl Floor {
         let is_idle = need.leaving_percent == ALL_PERCENT && need.cover == 0;
         self.needed = if is_idle { 0 } else { base.max(need.cover) };
 
-        let (limit, constraint) = self.growth.observe(workload, now).unwrap_or((max, Constraint::Range));
-        self.publish(ready, limit.min(max) + self.memory.unscaled, constraint, is_failing);
+        let (limit, constraint) = self
+            .growth
+            .observe(workload, now)
+            .unwrap_or((max, Constraint::Range));
+        self.publish(
+            ready,
+            limit.min(max) + self.memory.unscaled,
+            constraint,
+            is_failing,
+        );
         if workload.is_of_keda() {
             return None;
         }

@@ -66,7 +66,13 @@ impl ScaledService {
     /// The need of a workload with `usual` pods that may grow to `limit`.
     ///
     /// A full cluster still asks for its whole part, because only pending pods bring new nodes.
-    pub(super) fn need(&self, others: &[&Export], usual: u32, limit: u32, situation: &Situation<'_>) -> PodDemand {
+    pub(super) fn need(
+        &self,
+        others: &[&Export],
+        usual: u32,
+        limit: u32,
+        situation: &Situation<'_>,
+    ) -> PodDemand {
         let here = &self.own.cluster;
         let members: Vec<&ClusterView> = situation.snapshot.clusters.values().collect();
         let exports = [others, &[&*self.own]].concat();
@@ -129,8 +135,14 @@ impl Situation<'_> {
     /// Whether a drain or a loss sends the calls of another cluster elsewhere.
     #[must_use]
     pub fn has_moved_calls(&self) -> bool {
-        let mut others = self.snapshot.clusters.values().filter(|view| view.id != self.snapshot.cluster);
-        others.any(|view| view.steering.accepted_percent < ALL_PERCENT || self.losses.is_lost(&view.id, self.now))
+        let mut others = self
+            .snapshot
+            .clusters
+            .values()
+            .filter(|view| view.id != self.snapshot.cluster);
+        others.any(|view| {
+            view.steering.accepted_percent < ALL_PERCENT || self.losses.is_lost(&view.id, self.now)
+        })
     }
 
     fn has_lost(&self, export: &Export) -> bool {

@@ -97,6 +97,7 @@ pub fn init(identity: &Identity) -> Result<(), TelemetryError> {
         role,
         cluster,
         version,
+        ..
     } = identity;
     tracing::info!(role, cluster, version, "starting");
     Ok(())

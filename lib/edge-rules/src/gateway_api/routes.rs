@@ -96,6 +96,7 @@ impl Route {
             _ => Kind::HttpRoute,
         };
         let mut problems = Vec::from_iter(hosts.as_ref().err().map(|text| format!("{document}: {text}")));
+        let required = take_required_policies(&mut spec);
         let translated = translate(document, kind, &spec, &mut problems);
         let is_invalid = hosts.is_err() || !translated.is_valid;
 
@@ -110,6 +111,10 @@ impl Route {
 
         let mut entries = translated.routes.map(|routes| routes.entries).unwrap_or_default();
         entries.sort_by_key(|entry| Reverse(entry.precedence));
+        if !required.is_empty() {
+            change_rules(&mut entries, |rule| rule.required_policies.clone_from(&required));
+        }
+
         Self {
             parents: parents.unwrap_or_default(),
             hosts: hosts.unwrap_or_default(),
@@ -119,6 +124,29 @@ impl Route {
             doubts,
         }
     }
+}
+
+/// Removes the filters that name an AccessPolicy, and returns these names. They count for all rules, as the policy does.
+fn take_required_policies(spec: &mut Value) -> Vec<String> {
+    let mut names = Vec::new();
+    let rules = spec
+        .get_mut("rules")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
+
+    for filters in rules.filter_map(|rule| rule.get_mut("filters")?.as_array_mut()) {
+        filters.retain(|filter| {
+            let reference = &filter["extensionRef"];
+            let is_policy = filter["type"] == "ExtensionRef"
+                && reference["group"] == Kind::AccessPolicy.group()
+                && reference["kind"] == Kind::AccessPolicy.as_str();
+            let name = reference["name"].as_str().filter(|_| is_policy);
+            names.extend(name.map(str::to_owned));
+            name.is_none()
+        });
+    }
+    names
 }
 
 fn doubts(route: ObjectName, hosts: &[Hostname], conditions: Vec<RequestMatch>) -> Vec<Doubt> {

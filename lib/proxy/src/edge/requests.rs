@@ -58,7 +58,7 @@ impl Requests {
 
     fn record(&self) -> Record<'_> {
         let mut record = self.forwarder.record();
-        record.is_public = true;
+        record.gateway = Some(&self.connection.gateway.service);
         // Requests that get no backend count for the Gateway.
         record.labels.service = Some(self.connection.gateway.service.clone());
         record

@@ -242,8 +242,21 @@ impl<'s> Steps<'s> {
         self.rule
     }
 
-    /// Like [`Self::find_rule`], but refuses a request that may be meant for a route with policies.
+    /// Like [`Self::unambiguous_rule`], but refuses a request whose route waits for its policy.
     fn final_rule(&mut self, head: &RequestHead, gateway: &Policy) -> Step<Option<&'s Arc<Rule>>> {
+        let rule = self.unambiguous_rule(head, gateway)?;
+        match rule.and_then(|rule| {
+            self.served
+                .gateway
+                .missing_policy(rule, &gateway.compiled.policies)
+        }) {
+            Some(reason) => Err(answer::error(head, 500, &reason).into()),
+            None => Ok(rule),
+        }
+    }
+
+    /// Like [`Self::find_rule`], but refuses a request that may be meant for a route with policies.
+    fn unambiguous_rule(&mut self, head: &RequestHead, gateway: &Policy) -> Step<Option<&'s Arc<Rule>>> {
         if !gateway.concerns_routes {
             return Ok(self.find_rule(head));
         }

@@ -275,7 +275,7 @@ impl Exchange<'_> {
         record: &mut Record<'_>,
     ) -> io::Result<NextStep> {
         record.answered_here(&mut answer.head, answer.cause, &answer.body);
-        if record.is_public {
+        if record.gateway.is_some() {
             answer.conceal();
         }
 

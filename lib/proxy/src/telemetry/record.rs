@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::call_result::CallEnd;
 use tombolo_clusterset::drill::FaultedRequest;
 use tombolo_clusterset::edges::Security;
@@ -52,8 +53,8 @@ pub(crate) struct Record<'t> {
     /// Why this process has answered or ended the call itself.
     pub(crate) reason: String,
     is_counted: bool,
-    /// Whether the client is outside the clusterset. Only the record gets the reason for an error then.
-    pub(crate) is_public: bool,
+    /// The Gateway, if the client is outside the clusterset. Only the record gets the reason for an error then.
+    pub(crate) gateway: Option<&'t ServiceKey>,
     /// Whether such a client has used TLS.
     pub(crate) is_secure: bool,
     /// For a call to the edge without a readable request: the settings of its Gateway.
@@ -160,7 +161,7 @@ impl<'t> Record<'t> {
             tries: 0,
             reason: String::new(),
             is_counted: false,
-            is_public: false,
+            gateway: None,
             is_secure: false,
             settings: None,
             sample: None,
@@ -418,6 +419,7 @@ impl<'t> Record<'t> {
 
         let process = &self.telemetry.process;
         let details = Details {
+            gateway: self.gateway.cloned(),
             began: process.seams.clock.wall() - process.now().saturating_duration_since(self.began),
             client: self.client,
             by_address: self.by_address.take(),

@@ -98,7 +98,11 @@ impl TryFrom<&v1::Drain> for Drain {
                 .collect::<Result<_, _>>()?,
             reported_ms: numbers("reported", &sent.reported)?,
             preparation: sent.preparation.as_ref().map(TryInto::try_into).transpose()?,
-            public: sent.public_calls.iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+            public: sent
+                .public_calls
+                .iter()
+                .map(TryInto::try_into)
+                .collect::<Result<_, _>>()?,
             end: match State::try_from(sent.state) {
                 Ok(State::Running) => None,
                 Ok(State::Completed) => Some(End::Completed),

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
@@ -172,10 +173,13 @@ impl Enrolment {
             .as_ref()
             .and_then(|pods| pods.get(&pod.uid))
         {
-            // The addresses belong to this sandbox. The list may have those of the next one.
-            let ips = std::mem::take(&mut pod.ips);
-            pod.clone_from(listed);
-            pod.ips = ips;
+            pod.update(listed);
+        }
+        // Nobody is left who could remove the label.
+        if self.node.is_mode_removed.load(Ordering::Relaxed) {
+            pod.is_requested = false;
+            pod.decided_at = None;
+            pod.labels.remove(SIDECAR_LABEL);
         }
 
         let is_unlabelled = !pod.is_requested && !pod.labels.contains_key(SIDECAR_LABEL);
@@ -270,28 +274,41 @@ impl Enrolment {
     }
 
     async fn supervise(&mut self) -> io::Result<()> {
-        if let Some(Err(error)) = self.proxy.as_ref().map(Proxy::check_memory) {
-            self.proxy = None;
+        if let Err(error) = self.check_limits() {
+            self.lose_proxy();
             return Err(error);
         }
         if self.record.exclusions != self.record.pod.exclusions && self.refusal().is_none() {
             self.load_rules().await?;
         }
-        if self.plain_connections() == 0 {
-            self.problem = None;
-            return Ok(());
-        }
 
-        let open = self.sockets().await?;
-        if let Some((proxy, plain)) = self.proxy.as_mut().zip(self.record.plain.as_mut()) {
-            sockets::retain_open(plain, &open);
-            proxy.check(plain).await?;
+        if self.plain_connections() > 0 {
+            let open = self.sockets().await?;
+            if let Some(plain) = &mut self.record.plain {
+                sockets::retain_open(plain, &open);
+            }
         }
-        Ok(())
+        match self.proxy.as_mut().zip(self.record.plain.as_ref()) {
+            Some((proxy, plain)) => proxy.check(plain).await,
+            None => Ok(()),
+        }
+    }
+
+    fn check_limits(&mut self) -> io::Result<()> {
+        if let Some(proxy) = &mut self.proxy {
+            proxy.check_memory()?;
+            proxy.check_answers()?;
+        }
+        self.folder.check_size()
+    }
+
+    fn lose_proxy(&mut self) {
+        self.proxy = None;
+        self.node.metrics.proxy_failures.inc();
     }
 
     async fn handle(&mut self, event: io::Result<ProxyEvent>) -> io::Result<()> {
-        let ProxyEvent::Denied(mut denied) = event.inspect_err(|_| self.proxy = None)? else {
+        let ProxyEvent::Denied(mut denied) = event.inspect_err(|_| self.lose_proxy())? else {
             return Ok(());
         };
 
@@ -406,7 +423,7 @@ impl Enrolment {
 
         // Callers must know whether to use mTLS before the pod is ready.
         let is_labelled = self.record.pod.labels.contains_key(SIDECAR_LABEL);
-        let may_start = serves && is_labelled || plan::starts_without_proxy(facts, &self.record.pod);
+        let may_start = serves && is_labelled || plan::starts_without_proxy(facts);
         self.node.cleared.send_if_modified(|all| match may_start {
             true => all.insert(self.inode),
             false => all.remove(&self.inode),
@@ -445,6 +462,7 @@ impl Enrolment {
             (true, true) => Some(ProxyStatus::Joined {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 plain_connections: self.plain_connections(),
+                tolerates_plain_callers: self.proxy.as_ref().is_some_and(Proxy::tolerates_plain_callers),
                 problem: problem.map(shortened),
             }),
             (true, false) => Some(ProxyStatus::Leaving),

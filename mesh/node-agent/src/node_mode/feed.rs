@@ -2,22 +2,25 @@
 
 use std::fs;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use data_encoding::BASE64;
 use tokio::time::{Instant, sleep, timeout};
 use tombolo_clusterset::node_mode::{LIST_WAIT, REPORTS_MAX};
 use tombolo_clusterset::sidecar_settings::SidecarSettings;
-use tombolo_daemon::Seams;
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::supervise::{TaskError, TaskResult};
+use tombolo_daemon::{Seams, Shutdown};
 use tombolo_trust::{
     CertificateDer, Permit, Role, TrustDomain, TrustState, TrustStore, WallClock, anonymous_client_config,
 };
 use tombolo_wire::local::{AgentConnection, MeshAddresses};
 use tombolo_wire::v1;
+use tonic::{Code, Status};
 
 use super::plan::due_reports;
+use super::removal::{self, Evidence};
 use super::{Node, SETTINGS, TOKEN};
 
 /// Time limit of a call, besides the time that the agent waits for a change.
@@ -34,7 +37,7 @@ const LIST_PAUSE: Duration = Duration::from_millis(100);
 /// Time for the list to show a report. Otherwise the report is sent again.
 const REPORT_PAUSE: Duration = Duration::from_millis(400);
 
-pub(super) async fn follow(node: Arc<Node>, seams: Seams) {
+pub(super) async fn follow(node: Arc<Node>, seams: Seams, shutdown: Shutdown) {
     let warnings = LogLimit::default();
     let pause_after = |result: TaskResult, usual| {
         let Err(error) = result else {
@@ -48,8 +51,21 @@ pub(super) async fn follow(node: Arc<Node>, seams: Seams) {
 
     let listing = async {
         let mut digest = 0;
+        let mut evidence = Evidence::default();
         loop {
-            pause_after(list(&node, &mut digest, &seams).await, Duration::ZERO).await;
+            let listed = list(&node, &mut digest, &mut evidence, &seams).await;
+            if let Err(error) = &listed {
+                node.metrics.list_failures.inc();
+                let is_removed = evidence.add(shows_removal(error, &shutdown).await, Instant::now());
+                if is_removed && !node.is_mode_removed.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(
+                        "node mode was removed from the cluster, so all pods of this node leave the mesh"
+                    );
+                    node.pods.send_replace(Some(Arc::default()));
+                    digest = 0;
+                }
+            }
+            pause_after(listed, Duration::ZERO).await;
         }
     };
     let reporting = async {
@@ -60,8 +76,27 @@ pub(super) async fn follow(node: Arc<Node>, seams: Seams) {
     tokio::join!(listing, reporting);
 }
 
+async fn shows_removal(error: &TaskError, shutdown: &Shutdown) -> bool {
+    if error
+        .downcast_ref::<Status>()
+        .is_some_and(|status| status.code() == Code::Unimplemented)
+    {
+        return true;
+    }
+    if !shutdown.is_draining() {
+        return false;
+    }
+
+    let is_deleted =
+        async { removal::is_deleted(&settings()?.mesh_service.ok_or("the settings name no Service")?).await };
+    is_deleted.await.unwrap_or_else(|error| {
+        tracing::debug!(%error, "cannot tell whether the Service of `mesh` exists");
+        false
+    })
+}
+
 /// Follows the list over one connection.
-async fn list(node: &Node, digest: &mut u64, seams: &Seams) -> TaskResult {
+async fn list(node: &Node, digest: &mut u64, evidence: &mut Evidence, seams: &Seams) -> TaskResult {
     let mut mesh = connect(seams)?.nodes_client();
     let opened = Instant::now();
 
@@ -73,6 +108,8 @@ async fn list(node: &Node, digest: &mut u64, seams: &Seams) -> TaskResult {
         let reply = timeout(LIST_WAIT + CALL_TIMEOUT, mesh.list_pods(request))
             .await??
             .into_inner();
+        *evidence = Evidence::default();
+        node.is_mode_removed.store(false, Ordering::Relaxed);
         if reply.digest != *digest {
             node.pods
                 .send_replace(Some(Arc::new(serde_json::from_str(&reply.pods)?)));
@@ -121,8 +158,12 @@ fn credential(node: &Node) -> std::io::Result<v1::NodeCredential> {
 }
 
 /// The kubelet keeps the settings up to date, with the roots and the addresses of `mesh`.
+fn settings() -> Result<SidecarSettings, TaskError> {
+    Ok(serde_json::from_slice(&fs::read(SETTINGS)?)?)
+}
+
 fn connect(seams: &Seams) -> Result<AgentConnection, TaskError> {
-    let settings: SidecarSettings = serde_json::from_slice(&fs::read(SETTINGS)?)?;
+    let settings = settings()?;
     let roots = settings
         .roots
         .iter()

@@ -11,9 +11,11 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl::set_no_new_privs;
 use nix::unistd::{setgid, setgroups, setsid, setuid};
+use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::net::UnixStream;
 use tombolo_clusterset::mesh::SIDECAR_UID;
 
+use super::store::STATE_MAX;
 use super::{STATE, listeners};
 use crate::watch::MOUNTS;
 
@@ -46,6 +48,14 @@ pub async fn enter(files: &Path) -> io::Result<Inheritance> {
     replace_mounts(files)?;
     // A signal to its process group would reach the other proxies.
     setsid()?;
+    let size = Some(STATE_MAX);
+    setrlimit(
+        Resource::Fsize,
+        Rlimit {
+            current: size,
+            maximum: size,
+        },
+    )?;
     set_no_new_privs()?;
     setgroups(&[])?;
     setgid(SIDECAR_UID.into())?;

@@ -1,4 +1,16 @@
 //! The next step for one pod, and the reports to the cluster. Pure.
+//!
+//! **Problem.** A pod joins and leaves the mesh while it runs, and its callers learn of that late. No call may fail, and no failure
+//! may open a pod.
+//!
+//! **Rule.** The proxy starts before the rules redirect to it. The rules go only after callers have learnt that the pod leaves. A new
+//! pod starts with its proxy, or waits. Only a newer decision of the cluster removes protection; a refusal or an older list never does.
+//!
+//! **Example.** A namespace gets the label. For each pod, the steps are `StartProxy`, `Redirect` and then `Supervise`. The label is
+//! removed. The proxy admits plain callers for 10 s, and `StopRedirecting` and `CleanUp` follow.
+
+#[cfg(test)]
+mod simulation;
 
 use std::collections::BTreeMap;
 
@@ -70,9 +82,9 @@ pub(super) fn next_step(facts: Facts) -> Step {
     }
 }
 
-/// Whether the applications of a new pod may start without a proxy. A mistake in an annotation must stop a rollout instead.
-pub(super) fn starts_without_proxy(facts: Facts, pod: &NodePod) -> bool {
-    next_step(facts) == Step::CleanUp && (!facts.is_requested || exclusions(&pod.exclusions).is_ok())
+/// Whether the applications of a new pod may start without a proxy. One that asks for the mesh but cannot join must wait.
+pub(super) fn starts_without_proxy(facts: Facts) -> bool {
+    next_step(facts) == Step::CleanUp && !facts.is_requested
 }
 
 /// What the task of a pod tells the rest of the agent.

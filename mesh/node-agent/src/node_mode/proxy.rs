@@ -38,6 +38,13 @@ const CHECKED_MAX: usize = 1_000;
 /// Longest event, bytes. It has room for [`CHECKED_MAX`] connections.
 const EVENT_MAX: usize = 256 << 10;
 
+/// A proxy that leaves so many checks unanswered hangs. They are 2 s apart, so the next proxy serves before the third failure of a
+/// default liveness probe.
+const UNANSWERED_MAX: u32 = 4;
+
+/// A check does not count if the proxy has waited so long for a processor since the last one.
+const STARVED: Duration = Duration::from_secs(1);
+
 /// A proxy that reads no command for so long is stuck.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -59,6 +66,10 @@ pub(super) struct Proxy {
     control: Framed<UnixStream, LinesCodec>,
     is_checking: bool,
     checks: usize,
+    unanswered: u32,
+    /// Its wait for a processor so far, at the last check.
+    waited: Duration,
+    tolerates_until: Instant,
 }
 
 impl Proxy {
@@ -115,6 +126,9 @@ impl Proxy {
             is_leaving: false,
             is_checking: false,
             checks: 0,
+            unanswered: 0,
+            waited: Duration::ZERO,
+            tolerates_until: Instant::now(),
         })
     }
 
@@ -129,28 +143,59 @@ impl Proxy {
         let event = serde_json::from_str(&line)?;
         match event {
             ProxyEvent::Ready if self.phase == Phase::Starting => self.phase = Phase::Ready,
-            ProxyEvent::Denied(_) if self.is_checking => self.is_checking = false,
+            ProxyEvent::Denied(_) if self.is_checking => {
+                self.is_checking = false;
+                self.unanswered = 0;
+            }
             _ => return Err(io::Error::other("the proxy has sent an unexpected message")),
         }
         Ok(event)
     }
 
     pub(super) async fn send(&mut self, command: &ProxyCommand) -> io::Result<()> {
+        if let ProxyCommand::Tolerate(time) = command {
+            self.tolerates_until = Instant::now() + *time;
+        }
         let sent = timeout(SEND_TIMEOUT, self.control.send(serde_json::to_string(command)?)).await?;
         sent.map_err(io::Error::other)
     }
 
     /// Asks which of these connections the policies deny, unless the last answer is still to come.
     pub(super) async fn check(&mut self, plain: &BTreeSet<PlainConnection>) -> io::Result<()> {
-        if self.is_checking || plain.is_empty() {
+        if self.is_checking {
             return Ok(());
         }
         self.is_checking = true;
         self.checks += 1;
 
-        let first = self.checks % plain.len().div_ceil(CHECKED_MAX) * CHECKED_MAX;
+        let first = self.checks % plain.len().div_ceil(CHECKED_MAX).max(1) * CHECKED_MAX;
         let part = plain.iter().skip(first).take(CHECKED_MAX).copied().collect();
         self.send(&ProxyCommand::Check(part)).await
+    }
+
+    pub(super) fn tolerates_plain_callers(&self) -> bool {
+        Instant::now() < self.tolerates_until
+    }
+
+    /// Call it before each check. A busy proxy answers between two requests, so only a stopped, blocked or looping one fails.
+    pub(super) fn check_answers(&mut self) -> io::Result<()> {
+        if !self.is_checking {
+            return Ok(());
+        }
+
+        let before = self.waited;
+        self.waited = self.wait_for_processor().unwrap_or(before);
+        self.unanswered += u32::from(self.waited.saturating_sub(before) < STARVED);
+        match self.unanswered >= UNANSWERED_MAX {
+            true => Err(io::Error::other("the proxy has stopped answering its node agent")),
+            false => Ok(()),
+        }
+    }
+
+    /// The second field of `schedstat`. The proxy does its work in its first thread.
+    fn wait_for_processor(&self) -> Option<Duration> {
+        let fields = fs::read_to_string(format!("/proc/{}/schedstat", self.process.id()?)).ok()?;
+        fields.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
     }
 
     pub(super) fn has_exited(&mut self) -> bool {

@@ -1,6 +1,6 @@
 //! The files of each pod on the node. With them, the next agent starts the proxies without `mesh`.
 //!
-//! A proxy sees only the folder `files` of its pod, and can write only to `files/state`. The agent reads nothing from there.
+//! A proxy sees only the folder `files` of its pod, and can write only to `files/state`. The agent reads only the sizes there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -13,6 +13,12 @@ use tombolo_clusterset::node_mode::{NodePod, PlainConnection};
 
 use super::STATE;
 use super::plan::Rules;
+
+/// What a proxy may store, bytes. A sidecar gets the same. All pods of the node share the memory of `/run`.
+pub(super) const STATE_MAX: u64 = 32 << 20;
+
+/// Each file and folder counts at least so much, bytes. So a proxy can have 128 of them.
+const ENTRY_SIZE_MIN: u64 = 256 << 10;
 
 /// What is known about the pod in one network namespace. Agents of other releases read it too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +82,32 @@ impl PodFolder {
         write(&self.0.join("record.json"), &serde_json::to_string(record)?)
     }
 
+    /// Empties the folder of the proxies if it is too large.
+    pub(super) fn check_size(&self) -> io::Result<()> {
+        let state = self.files().join("state");
+        let mut folders = vec![state.clone()];
+        let mut size = 0;
+
+        // A proxy renames and removes files at any time.
+        while let Some(folder) = folders.pop() {
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let Ok(metadata) = entry.metadata() else { continue };
+                folders.extend(metadata.is_dir().then(|| entry.path()));
+                size += metadata.len().max(ENTRY_SIZE_MIN);
+
+                if size > STATE_MAX {
+                    self.remove_key()?;
+                    create_folder(&state, 0o777)?;
+                    return Err(io::Error::other(format!(
+                        "the proxy has stored more than {} MiB",
+                        STATE_MAX >> 20
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Removes what the proxies have stored.
     pub(super) fn remove_key(&self) -> io::Result<()> {
         fs::remove_dir_all(self.files().join("state"))
@@ -124,6 +156,21 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_folder_that_is_too_large_is_emptied() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let folder = PodFolder(folder.path().to_owned());
+        folder.save(&Record::default()).expect("saved");
+        let file = folder.files().join("state/large");
+
+        for (size, stays) in [(STATE_MAX, true), (STATE_MAX + 1, false)] {
+            fs::File::create(&file)
+                .and_then(|file| file.set_len(size))
+                .expect("written");
+            assert_eq!((folder.check_size().is_ok(), file.exists()), (stays, stays));
+        }
+    }
 
     #[test]
     fn a_record_of_release_0_5_can_be_read() {

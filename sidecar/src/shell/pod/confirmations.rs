@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::confirmation::{CONFIRM_EVERY, LAG_AFTER, POLICIES_MAX, ROOT_NAMESPACE, fingerprint};
 use tombolo_clusterset::node_mode::RETIRED_SUFFIX;
@@ -19,16 +20,18 @@ use tonic::{Code, Status};
 /// Time limit of a confirmation, and the pause after a failed one.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Confirms until the process ends. While plain callers are tolerated, no policy counts as followed.
+/// Confirms until the process ends. While plain callers are tolerated or bypass the proxy, no policy counts as followed.
 pub(super) async fn keep(
     feed: SnapshotFeed,
     mesh: AgentConnection,
     namespace: Namespace,
     pod: String,
     tolerance: Tolerance,
+    is_bypassed: watch::Sender<bool>,
     shutdown: Shutdown,
 ) {
     let mut snapshots = feed.receiver();
+    let mut bypasses = is_bypassed.subscribe();
     loop {
         while timeout(LAG_AFTER, feed.wait_until_connected()).await.is_err() {
             let seconds = feed.disconnected_for().unwrap_or_default().as_secs();
@@ -38,7 +41,8 @@ pub(super) async fn keep(
             );
         }
         let policies = access_policies(feed.current().as_deref(), &namespace);
-        let is_enforcing = !tolerance.holds();
+        let is_tolerant = tolerance.holds();
+        let is_enforcing = !*bypasses.borrow_and_update() && !is_tolerant;
         let request = ConfirmRequest {
             pod: match shutdown.is_retiring() {
                 true => format!("{pod}{RETIRED_SUFFIX}"),
@@ -63,7 +67,8 @@ pub(super) async fn keep(
             |newest: &Option<Arc<Snapshot>>| access_policies(newest.as_deref(), &namespace) != policies;
         tokio::select! {
             () = sleep(pause) => {}
-            () = tolerance.clone().end(), if !is_enforcing => {}
+            () = tolerance.clone().end(), if is_tolerant => {}
+            Ok(()) = bypasses.changed() => {}
             () = shutdown.retirement(), if !shutdown.is_retiring() => {}
             () = feed.wait_until_disconnected() => {}
             true = async { snapshots.wait_for(have_changed).await.is_ok() } => {}

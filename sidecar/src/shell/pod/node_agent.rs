@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::node_mode::{ProxyCommand, ProxyEvent, RETIREMENT_MAX};
 use tombolo_daemon::supervise::TaskResult;
@@ -25,6 +26,8 @@ const RETIREMENT_MIN: Duration = Duration::from_secs(3);
 pub(super) struct NodeAgent {
     control: BufReader<UnixStream>,
     pub(super) tolerance: Tolerance,
+    /// Whether connections from before the rules may be open that the policies deny. The kernel may be unable to reset them.
+    pub(super) is_bypassed: watch::Sender<bool>,
 }
 
 impl NodeAgent {
@@ -32,6 +35,7 @@ impl NodeAgent {
         Self {
             control: BufReader::new(control),
             tolerance: Tolerance::default(),
+            is_bypassed: watch::Sender::new(true),
         }
     }
 
@@ -58,15 +62,20 @@ impl NodeAgent {
         shutdown: Shutdown,
     ) -> TaskResult {
         while let ProxyCommand::Check(mut denied) = self.receive().await? {
+            let is_unchecked = self.tolerance.holds() && !denied.is_empty();
             // As with sidecars, egress control affects only new connections.
             denied.retain(|plain| {
                 !self.tolerance.holds()
                     && plain.is_inbound
                     && !applications.at(plain.local).allows_bypass(plain.peer)
             });
+            let is_bypassed = is_unchecked || !denied.is_empty();
+            self.is_bypassed
+                .send_if_modified(|old| std::mem::replace(old, is_bypassed) != is_bypassed);
             self.send(&ProxyEvent::Denied(denied)).await?;
         }
 
+        self.is_bypassed.send_replace(false);
         tracing::info!("retiring; open connections continue");
         let guard = shutdown.guard("retirement");
         shutdown.retire(seams.clock.now() + RETIREMENT_MAX);

@@ -27,7 +27,10 @@ pub(super) async fn resets(lab: &Lab) -> Result<Vec<String>> {
 
 /// The metric `tombolo_gateway_link_NAME` that the gateway of `node` has for `peer`.
 pub(super) async fn link_metric(lab: &Lab, node: Node, peer: Node, name: &str) -> Result<u64> {
-    let series = format!("tombolo_gateway_link_{name}{{cluster=\"{0}\",member=\"{0}\"}} ", peer.name);
+    let series = format!(
+        "tombolo_gateway_link_{name}{{cluster=\"{0}\",member=\"{0}\"}} ",
+        peer.name
+    );
     let value = lab.metric((node, Role::Gateway), &series).await?;
 
     value.with_context(|| format!("{} has no {series}", node.name))

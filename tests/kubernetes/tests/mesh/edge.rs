@@ -150,6 +150,85 @@ fn a_client_outside_keeps_its_service() {
     assert_eq!(left["items"], json!([]));
 }
 
+#[test]
+#[ignore = "needs real clusters; `make edge` runs it"]
+fn a_route_never_serves_without_the_policy_that_it_names() {
+    const GATEWAY: &str =
+        "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: public, namespace: shop},
+        spec: {gatewayClassName: tombolo, listeners: [{name: http, protocol: HTTP, port: 80}]}}";
+    let policy = json!({
+        "apiVersion": "mesh.tombolo.io/v1alpha1", "kind": "AccessPolicy",
+        "metadata": {"name": "admin", "namespace": "shop"},
+        "spec": {
+            "targetRefs": [{"group": "gateway.networking.k8s.io", "kind": "HTTPRoute", "name": "admin"}],
+            "tokens": [{"issuer": "https://id.example", "jwks": r#"{"keys":[{"kty":"oct","alg":"HS256","k":"b25seS1mb3ItdGhlLWRlbW8tbmV2ZXItaW4tcHJvZHVjdGlvbg"}]}"#}],
+            "rules": [{"claims": [{"name": "groups", "values": ["staff"]}]}],
+        },
+    })
+    .to_string();
+    let page = include_str!("../../../../docs/reference/ingress.md");
+    let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
+    let route = blocks
+        .find(|block| block.contains("type: ExtensionRef"))
+        .expect("the page has it");
+
+    let suite = GatewayApiSuite::get().expect("the suite is built");
+    let (testbed, _installation) = start_joined(&[ClusterSpec::numbered(1).quick_dns()], "--edge");
+    let cluster = testbed.cluster("c1");
+    let kubectl = |line: &str| {
+        run(
+            cluster,
+            &Vec::from_iter(line.split(' ').chain(["--namespace=shop"])),
+        )
+    };
+    suite.prepare(cluster).expect("the cluster accepts Gateway API");
+    kubectl("wait crd --all --for=condition=Established");
+    let shop = include_str!("node_agent.yaml").replace("SERVER_NODE", cluster.nodes()[0].name());
+    apply(cluster, &shop);
+    apply(cluster, GATEWAY);
+    kubectl("wait gateway/public --for=condition=Programmed --timeout=120s");
+    kubectl("rollout status deployment/public-tombolo --timeout=120s");
+    let address = format!(
+        "{}:80",
+        kubectl("get gateway/public -o=jsonpath={.status.addresses[0].value}").trim()
+    );
+
+    println!("without the filter, the route serves");
+    apply(cluster, route.split_once("      filters:").expect("a filter").0);
+    await_status(&address, "200");
+    kubectl("delete httproute/admin");
+    await_status(&address, "404");
+
+    let seen = thread::scope(|scope| {
+        let changing = scope.spawn(|| {
+            apply(cluster, route);
+            await_status(&address, "500");
+            apply(cluster, &policy);
+            await_status(&address, "403");
+            kubectl("delete accesspolicy/admin");
+            await_status(&address, "500");
+            kubectl("delete httproute/admin");
+
+            apply(cluster, &policy);
+            kubectl("wait accesspolicy/admin --for=condition=ResolvedRefs=false --timeout=60s");
+            for objects in [[policy.as_str(), route], [route, policy.as_str()]].repeat(3) {
+                apply(cluster, &objects.join("\n---\n"));
+                await_status(&address, "403");
+                kubectl("delete accesspolicy/admin httproute/admin");
+                await_status(&address, "404");
+            }
+        });
+
+        let mut seen = Vec::new();
+        while !changing.is_finished() {
+            seen.extend(statuses(&address, 100));
+        }
+        seen
+    });
+    println!("{} requests", seen.len());
+    assert!(!seen.contains(&"200".to_owned()));
+}
+
 /// Its account may change no foreign object and mount no Secret. A number of pods that an autoscaler has set survives a change.
 fn the_controller_keeps_to_its_objects(cluster: &Cluster) {
     let volume = json!({ "spec": { "template": { "spec": { "volumes": [{ "name": "x", "secret": { "secretName": "x" } }] } } } });

@@ -1,9 +1,8 @@
-//! Adds the init container to new pods in node mode. A pod that cannot have a proxy is not refused, and gets none.
+//! Adds the init container to new pods in node mode. A pod that cannot have a proxy is not refused, but waits.
 
 use serde_json::{Value, json};
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
 use tombolo_clusterset::node_mode::{NODE, OBJECT_NAME, node_agent_namespace};
-use tombolo_injection::node_mode::SANDBOXED_RUNTIMES;
 use tombolo_injection::parts::{RULES, node_mode_parts};
 use tombolo_injection::review::NODE_MODE_PATH;
 
@@ -86,17 +85,11 @@ fn selectors(group: Group, injection: &Injection<'_>) -> Value {
     })
 }
 
-/// The init container of other pods could not reach the node agent.
 fn conditions() -> Value {
-    let runtimes = SANDBOXED_RUNTIMES.join("|");
-    let shares_kernel = format!(
-        "object.spec.?hostUsers.orValue(true) && !object.spec.?runtimeClassName.orValue('').matches('{runtimes}')"
-    );
     let is_missing = format!("!object.spec.?initContainers.orValue([]).exists(c, c.name == '{RULES}')");
 
     json!([
         condition("supported", IS_SUPPORTED.to_owned()),
-        condition("not-sandboxed", shares_kernel),
         condition("no-init-container", is_missing),
     ])
 }

@@ -12,7 +12,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use tokio::sync::watch;
 use tombolo_clusterset::mesh::MESH_LABEL;
-use tombolo_clusterset::node_mode::{RELEASE_ANNOTATION, node_agent_namespace};
+use tombolo_clusterset::node_mode::{NamespaceState, NodePod, RELEASE_ANNOTATION};
 
 use crate::node_mode::{Namespaces, NodeTable, PodsByNode};
 use crate::shell::pod_addresses::{PAGE_SIZE, SELECTOR};
@@ -41,7 +41,6 @@ pub(super) async fn pods(client: &Client, table: &watch::Sender<NodeTable>) {
 }
 
 pub(super) async fn namespaces(client: &Client, table: &watch::Sender<NodeTable>) {
-    let of_agents = node_agent_namespace(table.borrow().system.as_str());
     let mut known = Namespaces::default();
 
     follow(
@@ -51,10 +50,10 @@ pub(super) async fn namespaces(client: &Client, table: &watch::Sender<NodeTable>
         |event| {
             match event {
                 Event::Init => return known = Namespaces::default(),
-                Event::InitApply(namespace) => return set_namespace(&mut known, &namespace, &of_agents),
+                Event::InitApply(namespace) => return set_namespace(&mut known, &namespace),
                 Event::InitDone => {}
-                Event::Apply(namespace) => set_namespace(&mut known, &namespace, &of_agents),
-                Event::Delete(namespace) => _ = known.labels.remove(&namespace.name_any()),
+                Event::Apply(namespace) => set_namespace(&mut known, &namespace),
+                Event::Delete(namespace) => _ = known.remove(&namespace.name_any()),
             }
             if table.borrow().namespaces.as_deref() != Some(&known) {
                 table.send_modify(|table| table.namespaces = Some(Arc::new(known.clone())));
@@ -92,7 +91,13 @@ fn set_pod(all: &mut PodsByNode, object: DynamicObject, exists: bool) -> bool {
     ) else {
         return false;
     };
-    if all.get(node).and_then(|pods| pods.get(&pod.uid)) == exists.then_some(&pod) {
+    // Most changes of a pod do not concern its node agent.
+    let known = all.get(node).and_then(|pods| pods.get(&pod.uid));
+    let known = known.map(|known| NodePod {
+        version: pod.version,
+        ..known.clone()
+    });
+    if known.as_ref() == exists.then_some(&pod) {
         return false;
     }
 
@@ -107,14 +112,26 @@ fn set_pod(all: &mut PodsByNode, object: DynamicObject, exists: bool) -> bool {
     true
 }
 
-fn set_namespace(known: &mut Namespaces, namespace: &DynamicObject, of_agents: &str) {
+fn set_namespace(known: &mut Namespaces, namespace: &DynamicObject) {
     let name = namespace.name_any();
-    if name == of_agents {
-        known.releases_pods = namespace.annotations().contains_key(RELEASE_ANNOTATION);
-    }
+    let state = namespace_state(namespace);
+    let says_same =
+        |old: &NamespaceState| old.label == state.label && old.releases_pods == state.releases_pods;
 
-    match namespace.labels().get(MESH_LABEL) {
-        Some(value) => known.labels.insert(name, value.clone()),
-        None => known.labels.remove(&name),
-    };
+    if !known.get(&name).is_some_and(says_same) {
+        known.insert(name, state);
+    }
+}
+
+pub(super) fn namespace_state(namespace: &impl ResourceExt) -> NamespaceState {
+    NamespaceState {
+        version: version(namespace.resource_version().as_deref()),
+        label: namespace.labels().get(MESH_LABEL).cloned(),
+        releases_pods: namespace.annotations().contains_key(RELEASE_ANNOTATION),
+    }
+}
+
+/// Kubernetes promises that the versions of one kind are rising numbers (KEP-5504).
+pub(super) fn version(text: Option<&str>) -> u64 {
+    text.and_then(|text| text.parse().ok()).unwrap_or(0)
 }

@@ -135,7 +135,12 @@ impl Workloads {
             (Write::Replicas(count) | Write::Minimum(count), _) => {
                 let metadata = json!({"resourceVersion": reading.scale_version});
                 let change = json!({"metadata": metadata, "spec": {"replicas": count}});
-                self.patch(&Target::Deployment(reading.deployment.clone()), patch_params(), change).await
+                self.patch(
+                    &Target::Deployment(reading.deployment.clone()),
+                    patch_params(),
+                    change,
+                )
+                .await
             }
         }
     }
@@ -143,12 +148,18 @@ impl Workloads {
     /// Stops being a field manager of `hpa`, and returns its newest version. After a failure, the next reading tries again.
     ///
     /// `/scale` has no such way, so Tombolo remains the manager of a Deployment's replicas.
-    async fn give_up_minimum(&self, hpa: HorizontalPodAutoscaler, before: &[ManagedFieldsEntry]) -> HorizontalPodAutoscaler {
+    async fn give_up_minimum(
+        &self,
+        hpa: HorizontalPodAutoscaler,
+        before: &[ManagedFieldsEntry],
+    ) -> HorizontalPodAutoscaler {
         let Some(entries) = without_own_entry(hpa.managed_fields(), before) else {
             return hpa;
         };
         let name = hpa.name_any();
-        let patch = Patch::Merge(json!({"metadata": {"resourceVersion": hpa.resource_version(), "managedFields": entries}}));
+        let patch = Patch::Merge(
+            json!({"metadata": {"resourceVersion": hpa.resource_version(), "managedFields": entries}}),
+        );
 
         let changed = request(self.autoscalers.patch(&name, &patch_params(), &patch)).await;
         changed.unwrap_or_else(|failure| {
@@ -165,8 +176,14 @@ impl Workloads {
             "spec": {"replicas": reading.workload.replicas + 1},
         }));
         let causes = async {
-            match self.deployments.patch_scale(&reading.deployment, &patch_params().dry_run(), &patch).await {
-                Err(kube::Error::Api(status)) if status.code == 409 => Ok(status.details.map(|details| details.causes)),
+            match self
+                .deployments
+                .patch_scale(&reading.deployment, &patch_params().dry_run(), &patch)
+                .await
+            {
+                Err(kube::Error::Api(status)) if status.code == 409 => {
+                    Ok(status.details.map(|details| details.causes))
+                }
                 other => other.map(|_| None),
             }
         };
@@ -183,11 +200,15 @@ impl Workloads {
             Target::Hpa(name) => {
                 let hpa = about(target, self.autoscalers.get(name)).await?;
                 let entries = hpa.managed_fields().to_vec();
-                (deployment_of(&hpa)?, Some(self.give_up_minimum(hpa, &entries).await))
+                (
+                    deployment_of(&hpa)?,
+                    Some(self.give_up_minimum(hpa, &entries).await),
+                )
             }
             Target::Deployment(name) => {
                 let list = || async {
-                    let listed = about(target, self.autoscalers.list(&ListParams::default().match_any())).await;
+                    let listed =
+                        about(target, self.autoscalers.list(&ListParams::default().match_any())).await;
                     listed.map(|all| all.items)
                 };
                 check_unscaled(name, self.listed.get_or_try_init(list).await?)?;

@@ -36,7 +36,10 @@ const OF_RULE: &str = "a backend can only change headers; use a filter of the ru
 
 pub(crate) const EXTERNAL_AUTH: Field = refused("externalAuth", "use an AccessPolicy with `action: Ask`");
 
-pub(crate) const EXTENSION_REF: Field = refused("extensionRef", "Tombolo has no extensions for filters");
+pub(crate) const EXTENSION_REF: Field = refused(
+    "extensionRef",
+    "only the rules of an ingress gateway can name an AccessPolicy here",
+);
 
 pub(crate) const SESSION_PERSISTENCE: Field = refused(
     "sessionPersistence",

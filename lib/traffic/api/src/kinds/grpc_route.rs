@@ -99,6 +99,7 @@ fn rule(object: &Object, at: usize, spec: RuleSpec, entries: &mut Vec<Entry>, fi
         fault: None,
         timeouts: Timeouts::default(),
         retry: None,
+        required_policies: Vec::new(),
     };
     for (at, filter) in spec.filters.into_iter().enumerate() {
         let path = format!("{path}.filters[{at}]");

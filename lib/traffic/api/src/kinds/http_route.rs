@@ -131,6 +131,7 @@ fn rule(object: &Object, at: usize, mut spec: RuleSpec, entries: &mut Vec<Entry>
         fault: None,
         timeouts: timeouts(&spec.timeouts, &path, findings),
         retry: None,
+        required_policies: Vec::new(),
     };
     if let Some(wanted) = spec.retry {
         let backoff = wanted.backoff.as_deref().and_then(|text| duration(text).ok());

@@ -150,6 +150,7 @@ fn refusal(object: &Object) -> Entry {
         fault: None,
         timeouts: Timeouts::default(),
         retry: None,
+        required_policies: Vec::new(),
     };
 
     Entry::ranked(RequestMatch::default(), Precedence::default(), &Arc::new(rule))
@@ -246,6 +247,7 @@ impl HttpRoute {
         };
         let cors = self.cors_policy.as_ref().map(|cors| cors.parse(path, findings));
         Rule {
+            required_policies: Vec::new(),
             object: source.object.name.clone(),
             place: self
                 .name

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_traffic::ObjectName;
 use tombolo_traffic::access::{Policy, Rules};
 use tombolo_traffic::holds::Holds;
 use tombolo_traffic::model::RateLimit;
 use tombolo_traffic::mtls::{Covers, EdgeTarget, Workload};
 use tombolo_traffic::token::Tokens;
+use tombolo_traffic::{Kind, ObjectName};
 
 use super::{Policies, Settings};
 use crate::finding::Findings;
@@ -48,6 +48,32 @@ impl Policies {
     pub fn of_route(&self, route: &ObjectName) -> EdgeRules {
         let target = EdgeTarget::Route(route.clone());
         self.edge_rules(|covers| includes(covers, &target))
+    }
+
+    /// Whether the AccessPolicy `name` in the namespace of `route` applies to that route, or to all of `gateway`.
+    #[must_use]
+    pub fn applies_to_route(&self, name: &str, route: &ObjectName, gateway: &ServiceKey) -> bool {
+        let targets = [
+            EdgeTarget::Route(route.clone()),
+            EdgeTarget::Gateway(gateway.clone()),
+        ];
+        let access = self
+            .access
+            .iter()
+            .map(|(origin, policy)| (&origin.name, &policy.covers));
+        let mut all = access.chain(
+            self.tokens
+                .iter()
+                .map(|(origin, policy)| (&origin.name, &policy.covers)),
+        );
+
+        all.any(|(policy, covers)| {
+            let is_target = |one: &Covers| matches!(one, Covers::Edge(own) if targets.iter().any(|target| own.includes(target)));
+            policy.kind == Kind::AccessPolicy
+                && policy.namespace == route.namespace
+                && *policy.name == *name
+                && covers.iter().any(is_target)
+        })
     }
 
     /// All rate limits of Gateways and routes.

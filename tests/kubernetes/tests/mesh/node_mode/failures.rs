@@ -1,5 +1,7 @@
 //! Crashes, a reboot, pods that cannot join, and many pods. The server requires mTLS, so the status 200 has passed both proxies.
 
+use std::time::{Duration, Instant};
+
 use serde_json::{Value, json};
 use tombolo_bed::{Cluster, Installation, Node, Testbed};
 use tombolo_test_support::{eventually, within};
@@ -7,6 +9,9 @@ use tombolo_test_support::{eventually, within};
 use super::{AGENTS, await_text, join, kubectl, processes, shell, two_nodes};
 use crate::node_agent::{client, first_status, network_namespaces, select_nodes, tombolo};
 use crate::{TIMEOUT, apply, await_enforced, get, start_joined};
+
+/// The least time after which a default liveness probe restarts an application.
+const LIVENESS_PATIENCE: Duration = Duration::from_secs(20);
 
 #[test]
 #[ignore = "needs real clusters; `make node-mode-failures` runs it"]
@@ -38,9 +43,10 @@ fn proxies_fail_closed_and_recover() {
 
     stage.a_proxy_sees_only_its_own_pod();
     stage.the_agent_may_change_only_its_label();
-    stage.a_pod_that_cannot_join_keeps_working();
+    stage.a_new_pod_that_cannot_join_waits();
     stage.a_new_pod_with_a_wrong_annotation_waits();
     stage.other_namespaces_of_a_pod_get_no_proxy();
+    stage.a_hung_proxy_is_replaced();
     stage.killed_processes_recover_without_mesh();
     stage.a_pod_with_the_init_container_waits_after_a_reboot(&testbed, &installation);
     stage.a_node_gets_no_pods_of_another_node();
@@ -161,7 +167,7 @@ impl Stage<'_> {
         }
     }
 
-    fn a_pod_that_cannot_join_keeps_working(&self) {
+    fn a_new_pod_that_cannot_join_waits(&self) {
         println!("a pod cannot join, and another has the status of an earlier pod");
         self.start("reserved", |pod| {
             pod["spec"]["securityContext"]["runAsUser"] = 7474.into()
@@ -171,11 +177,21 @@ impl Stage<'_> {
             pod["metadata"]["annotations"] = json!({ "tombolo.io/node-proxy": r#"{"state":"joined","version":"0.5.0","plain_connections":0}"# });
         });
 
-        assert_eq!(first_status(self.cluster, "reserved", 0), "403");
         assert_eq!(first_status(self.cluster, "copied", 0), "200");
-        await_text("runs as user 7474", || {
+        await_text("choose another runAsUser. The pod waits", || {
             kubectl(self.cluster, "get events --namespace=orders")
         });
+        let phase = kubectl(
+            self.cluster,
+            "get pod reserved --namespace=orders -o=jsonpath={.status.phase}",
+        );
+        assert_eq!(phase, "Pending");
+
+        kubectl(
+            self.cluster,
+            "label pod reserved --namespace=orders tombolo.io/mesh=disabled",
+        );
+        assert_eq!(first_status(self.cluster, "reserved", 0), "403");
         kubectl(self.cluster, "delete pods reserved copied --namespace=orders");
     }
 
@@ -229,6 +245,16 @@ impl Stage<'_> {
         kubectl(self.cluster, "delete pod nested --namespace=nested");
     }
 
+    fn a_hung_proxy_is_replaced(&self) {
+        let hung = processes(self.node, "node-proxy");
+        let began = Instant::now();
+        shell(self.node, &format!("kill -STOP {}", hung.join(" ")));
+
+        assert_eq!(self.call("new"), "200", "the call waits for the next proxy");
+        println!("a hung proxy was replaced after {:.1?}", began.elapsed());
+        assert!(began.elapsed() < LIVENESS_PATIENCE);
+    }
+
     fn killed_processes_recover_without_mesh(&self) {
         println!("proxies and their agent are killed while `mesh` is away");
         kubectl(
@@ -245,13 +271,16 @@ impl Stage<'_> {
         self.kill("node-proxy");
         assert_eq!(self.call("new"), "200", "the call waits for the next proxy");
 
-        self.kill("node-agent");
-        let took = eventually(TIMEOUT, "the proxies are back", || {
-            let statuses = ["new", "running"].map(|pod| self.call(pod));
-            assert!(!statuses.contains(&"403".to_owned()), "a call was plain");
-            statuses == ["200", "200"]
-        });
-        println!("recovered after {took:.1?}");
+        for _ in 0..4 {
+            self.kill("node-agent");
+            let took = eventually(TIMEOUT, "the proxies are back", || {
+                let statuses = ["new", "running"].map(|pod| self.call(pod));
+                assert!(!statuses.contains(&"403".to_owned()), "a call was plain");
+                statuses == ["200", "200"]
+            });
+            println!("recovered after {took:.1?}");
+            assert!(took < LIVENESS_PATIENCE);
+        }
 
         kubectl(
             self.cluster,

@@ -6,7 +6,7 @@ use serde_json::json;
 use tombolo_bed::{Cluster, ClusterSpec, Installation, Program, TOMBOLO_IMAGE, Testbed, tombolo_image};
 use tombolo_test_support::{binary, eventually, repository};
 
-use super::{assert_no_restarts, await_text, join, kubectl, processes, set_policy};
+use super::{assert_no_restarts, await_text, join, kubectl, pods, processes, set_policy};
 use crate::callers::Callers;
 use crate::{TIMEOUT, apply, start_joined};
 
@@ -82,6 +82,112 @@ fn helm_takes_the_pods_out_before_it_removes_the_mode() {
 
     helm("uninstall tombolo");
     assert_released(cluster, &callers);
+}
+
+#[test]
+#[ignore = "needs real clusters; `make node-mode-installation` runs it"]
+fn pruned_manifests_release_the_pods() {
+    let image = tombolo_image(&binary()).expect("the image is built");
+    let testbed = Testbed::start(&[ClusterSpec::numbered(1).quick_dns()]).expect("the testbed starts");
+    let cluster = testbed.cluster("c1");
+    cluster.load_image(&image).expect("the image is loaded");
+    let installation = Installation::without_members(&testbed, &binary()).expect("the broker starts");
+
+    kubectl(
+        cluster,
+        &format!(
+            "apply --server-side -f {}",
+            repository().join("clusters/crds").display()
+        ),
+    );
+    let with_node_mode = sync(cluster, "mesh.nodeAgent=true,mesh.nodeMode=true", &[]);
+    let token = installation
+        .run(&["token", "create", "--cluster=c1"])
+        .expect("a token");
+    succeeds(
+        installation.tombolo().env("TOMBOLO_TOKEN", token.trim()),
+        &testbed,
+        "join --context=c1",
+    );
+
+    let callers = start_calls(cluster, "node");
+    join(cluster, "shop");
+    let with_sidecar = Callers::with_options(cluster, "sidecars", "enabled", "--rate 5/s", "http://web.shop");
+
+    sync(cluster, "mesh.nodeAgent=false", &with_node_mode);
+    eventually(3 * TIMEOUT, "the proxies have ended", || {
+        processes(&cluster.nodes()[0], "node-proxy").is_empty()
+    });
+    for callers in [&callers, &with_sidecar] {
+        callers.await_answers(&["200"]);
+    }
+    assert_no_restarts(cluster, "shop");
+
+    kubectl(cluster, "rollout restart deployment/web --namespace=shop");
+    kubectl(
+        cluster,
+        "rollout status deployment/web --namespace=shop --timeout=120s",
+    );
+    eventually(TIMEOUT, "the old server has ended", || {
+        pods(cluster, "shop").len() == 1
+    });
+    callers.await_count(callers.count() + 20);
+    callers.await_answers(&["200"]);
+    println!(
+        "failed calls: {:?}, and with a sidecar {:?}",
+        callers.failures(),
+        with_sidecar.failures()
+    );
+}
+
+/// Applies the rendered chart, and deletes the objects from `before` that it lacks. Returns its objects.
+fn sync(cluster: &Cluster, values: &str, before: &[String]) -> Vec<String> {
+    let line = format!(
+        "template tombolo ./clusters/chart --namespace=tombolo-system --kube-version=1.36.0 \
+         --set cluster=c1,image={TOMBOLO_IMAGE},mesh.enabled=true,{values}"
+    );
+    let mut helm = Command::new(Program::Helm.path().expect("helm"));
+    let rendered = helm
+        .current_dir(repository())
+        .args(line.split(' '))
+        .output()
+        .expect("helm runs");
+    assert!(
+        rendered.status.success(),
+        "{}",
+        String::from_utf8_lossy(&rendered.stderr)
+    );
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, rendered.stdout).expect("written");
+
+    let columns = "custom-columns=KIND:.kind,NAME:.metadata.name,NAMESPACE:.metadata.namespace";
+    kubectl(
+        cluster,
+        &format!(
+            "apply --server-side --force-conflicts -f {}",
+            file.path().display()
+        ),
+    );
+    let listed = kubectl(
+        cluster,
+        &format!("get --no-headers -o {columns} -f {}", file.path().display()),
+    );
+    let objects: Vec<String> = listed
+        .lines()
+        .map(|line| match Vec::from_iter(line.split_whitespace())[..] {
+            [kind, name, "<none>"] => format!("{kind}/{name}"),
+            [kind, name, namespace] => format!("{kind}/{name} --namespace={namespace}"),
+            _ => panic!("{line}"),
+        })
+        .collect();
+
+    for object in before.iter().filter(|object| !objects.contains(object)) {
+        kubectl(
+            cluster,
+            &format!("delete --wait=false --ignore-not-found {object}"),
+        );
+    }
+    objects
 }
 
 fn start_calls<'a>(cluster: &'a Cluster, mesh: &'static str) -> Callers<'a> {

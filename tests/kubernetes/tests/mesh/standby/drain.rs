@@ -145,7 +145,11 @@ fn mean_ms(calls: &[Call]) -> u128 {
 }
 
 /// It retries nothing, and needs three failed probes. Returns its address too.
-pub(super) fn start_haproxy(gateways: &[String], probe_every: &str, config: &NamedTempFile) -> (Running, String) {
+pub(super) fn start_haproxy(
+    gateways: &[String],
+    probe_every: &str,
+    config: &NamedTempFile,
+) -> (Running, String) {
     let front = free_address([127, 0, 0, 1].into());
     let text = format!(
         "global

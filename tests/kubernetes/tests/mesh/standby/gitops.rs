@@ -37,9 +37,13 @@ fn a_drain_survives_syncs_and_a_release() {
     let chart = Chart::create();
     for cluster in [one, two] {
         let name = format!("docker.io/library/queue:{}", cluster.name());
-        let image = program_image(&name, &load::program(), &["serve", cluster.name()]).expect("the image is built");
+        let image =
+            program_image(&name, &load::program(), &["serve", cluster.name()]).expect("the image is built");
         cluster.load_image(&image).expect("the image is loaded");
-        apply(cluster, "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}");
+        apply(
+            cluster,
+            "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}",
+        );
         apply(cluster, manifest(PAGE, "Role"));
     }
 
@@ -69,10 +73,15 @@ fn a_drain_survives_syncs_and_a_release() {
     let second = reconcile(&reconciler, two, &drift);
     within(TIMEOUT, "the warning ends", || {
         let (_, text) = stage.tombolo("drain c1 --dry-run");
-        (text.contains("needs") && !text.contains("also manages")).then_some(()).ok_or(text)
+        (text.contains("needs") && !text.contains("also manages"))
+            .then_some(())
+            .ok_or(text)
     });
 
-    let gateways = stage.testbed.in_each(|cluster| Ok(open_gateway(cluster))).expect("both have a Gateway");
+    let gateways = stage
+        .testbed
+        .in_each(|cluster| Ok(open_gateway(cluster)))
+        .expect("both have a Gateway");
     let config = NamedTempFile::new().expect("a file");
     let (_haproxy, front) = start_haproxy(&gateways, "8s", &config);
     let load = Load::start(&front, &[]);
@@ -82,7 +91,9 @@ fn a_drain_survives_syncs_and_a_release() {
     thread::scope(|scope| {
         let waited = "public calls to the Gateway shop/public have reached c1";
         scope.spawn(|| stage.expect("drain c1 --step-duration=15s", 0, waited));
-        eventually(TIMEOUT, "a call moves", || count(&load.calls_since(began_ms), "c2") > 0);
+        eventually(TIMEOUT, "a call moves", || {
+            count(&load.calls_since(began_ms), "c2") > 0
+        });
 
         fs::write(&drift, chart.helm(two, "template", "2")).expect("written");
         chart.helm(two, "upgrade", "2");
@@ -137,8 +148,16 @@ impl Chart {
 
     fn run(&self, words: &[&str]) -> String {
         let mut helm = Command::new(Program::Helm.path().expect("helm"));
-        let output = helm.current_dir(self.folder.path()).args(words).output().expect("helm starts");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let output = helm
+            .current_dir(self.folder.path())
+            .args(words)
+            .output()
+            .expect("helm starts");
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8(output.stdout).expect("text")
     }
 }
@@ -156,6 +175,9 @@ fn reconciler() -> PathBuf {
 
 fn reconcile(program: &Path, cluster: &Cluster, file: &Path) -> RecordedProcess {
     let mut command = Command::new(program);
-    command.arg(file).args(["shop", "20s"]).env("KUBECONFIG", cluster.plane().kubeconfig());
+    command
+        .arg(file)
+        .args(["shop", "20s"])
+        .env("KUBECONFIG", cluster.plane().kubeconfig());
     RecordedProcess::start(&mut command)
 }
