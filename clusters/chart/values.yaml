@@ -132,8 +132,9 @@ resources:
   mesh: { cpu: 50m, memory: 64Mi, cpuLimit: "", memoryLimit: "" }
   edgeController: { cpu: 20m, memory: 64Mi, cpuLimit: "", memoryLimit: "" }
   nodeAgent: { cpu: 10m, memory: 16Mi, cpuLimit: "", memoryLimit: "" }
-  # The node agent in node mode, with all proxies of its node. A limit on memory would end them all at once.
-  nodeMode: { cpu: 250m, memory: 256Mi, cpuLimit: "", memoryLimit: "" }
+  # The node agent in node mode, with all proxies of its node. A limit on memory would end them all at once. An upgrade
+  # needs these requests twice.
+  nodeMode: { cpu: 100m, memory: 256Mi, cpuLimit: "", memoryLimit: "" }
   # Set the limits if namespaces have a ResourceQuota on limits, and no LimitRange with defaults.
   sidecar: { cpu: 10m, memory: 32Mi, cpuLimit: "", memoryLimit: "" }
 

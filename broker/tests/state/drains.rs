@@ -189,7 +189,7 @@ fn drains_are_refused_with_a_reason() {
     );
     assert!(format_of_state(&log.state) < 6);
     log.done(drain("west", &[0], true));
-    assert_eq!(format_of_state(&log.state), 9);
+    assert_eq!(format_of_state(&log.state), 11);
     check(&mut log, drain("east", &[0], false), "a drain of west is running");
     check(
         &mut log,

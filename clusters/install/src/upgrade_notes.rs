@@ -296,6 +296,18 @@ const NOTES: &[Note] = &[
                  one core",
         remedy: "if a gateway needs more, raise `replicas` or `resources.gateway.cpu`",
     },
+    Note {
+        since: Release::new(0, 6, 0),
+        needs_mesh: true,
+        change: "the health path of a Gateway fails while none of its backends can be reached",
+        remedy: "to keep a load balancer from reacting, let it probe a route instead",
+    },
+    Note {
+        since: Release::new(0, 6, 0),
+        needs_mesh: true,
+        change: "in node mode, node agents request 100m of CPU by default, so their proxies get less of a busy node",
+        remedy: "to keep the old share, set `resources.nodeMode.cpu` to 250m",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -102,7 +102,9 @@ fn a_group_with_an_older_broker_does_not_wait() {
             log.done(command);
         }
 
-        log.done(drain("west", &[0], false));
+        let mut start = drain("west", &[0], false);
+        limit(&mut start, format);
+        log.done(start);
         assert_eq!(log.after(STEP_MS), accepted);
         assert_eq!(format_of_state(&log.state), format);
     }

@@ -9,7 +9,7 @@ use super::pod::Sidecar;
 use super::request::Request;
 
 const UNREPORTED: &str = "waits for the node agent of its node, which `tombolo join --node-mode` installs";
-const UNREQUESTED: &str = "is leaving the mesh, unless the value of the label tombolo.io/mesh is misspelt";
+const UNREQUESTED: &str = "is leaving the mesh, unless the value of the label tombolo.io/mesh is misspelt; if node mode was removed, replace the pod";
 const WITHOUT_INIT_CONTAINER: &str = "joined while running, so it is unprotected after a reboot until the node agent starts; replace the pod when convenient";
 
 /// What a pod without a sidecar container has of node mode.

@@ -679,6 +679,7 @@ fn every_installed_object_can_be_deleted() {
         .chain(&policy_names(DEFAULT_NAMESPACE))
         .chain(&node_agent_names(DEFAULT_NAMESPACE))
         .chain(&node_mode_names(DEFAULT_NAMESPACE))
+        .chain([&priority_class(OBJECT_NAME)])
         .chain(&edge_names(DEFAULT_NAMESPACE))
         .map(ToString::to_string)
         .collect();

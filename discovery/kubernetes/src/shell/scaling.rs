@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tombolo_clusterset::capacity::Capacity;
 use tombolo_clusterset::scaling::{Losses, Situation, Write};
+use tombolo_clusterset::steering::ALL_PERCENT;
 use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_daemon::seam::Seams;
 use tombolo_discovery::platform::{PlatformEvent, View};
@@ -177,13 +178,13 @@ impl Scaler {
                 .entry(key.clone())
                 .or_insert_with(|| ScaledExport::new(Record::default(), now));
         }
-        let situation = Situation {
-            snapshot: &view.snapshot,
-            losses: &self.losses,
-            stopping: None,
-            now,
-        };
-        let has_moved_calls = situation.has_moved_calls();
+        let mut others = view
+            .snapshot
+            .clusters
+            .values()
+            .filter(|one| one.id != view.snapshot.cluster);
+        let has_moved_calls = others
+            .any(|one| one.steering.accepted_percent < ALL_PERCENT || self.losses.is_lost(&one.id, now));
         for (key, tracked) in &mut self.tracked {
             let gets_moved_calls = has_moved_calls && view.snapshot.exports.contains_key(key);
             if !view.scaled_without_service.contains(key) {

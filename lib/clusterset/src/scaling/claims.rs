@@ -24,17 +24,8 @@ struct Claim {
 }
 
 impl Claims {
-    pub(super) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-
     pub(super) fn has_woken(&self) -> bool {
         self.running.is_some()
-    }
-
-    /// The workload will not return to zero pods.
-    pub(super) fn keep_running(&mut self) {
-        self.running = None;
     }
 
     /// The user's own minimum.
@@ -45,12 +36,13 @@ impl Claims {
     /// Gives up each value that someone else has changed. It is the user's own value from now on.
     pub(super) fn observe(&mut self, workload: &Workload) {
         // A user who raises the minimum wants the workload to run.
-        if self
+        let highest = self
             .minimum
-            .is_some_and(|claim| workload.minimum() > claim.written.max(claim.unconfirmed.unwrap_or(0)))
-        {
-            self.keep_running();
+            .map(|claim| claim.written.max(claim.unconfirmed.unwrap_or(0)));
+        if highest.is_some_and(|highest| workload.minimum() > highest) {
+            self.running = None;
         }
+
         observe(&mut self.minimum, workload.minimum());
         observe(&mut self.running, workload.replicas.min(1));
     }
@@ -74,6 +66,18 @@ impl Claims {
             change(&mut self.running, 0, 1);
             Write::Replicas(floor)
         })
+    }
+
+    /// The next write that takes back everything above `kept`. None: nothing is left.
+    pub(super) fn release(&mut self, workload: &Workload, floor: u32, kept: u32) -> Option<Write> {
+        self.observe(workload);
+
+        // The workload keeps running if its user or its calls have asked for more than Tombolo did.
+        let write = self.lower(workload, kept, workload.replicas <= floor);
+        if write.is_none() {
+            *self = Self::default();
+        }
+        write
     }
 
     /// The next write that takes back what is above `floor`. `may_stop` allows the return to zero pods under an autoscaler.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::claims::Claims;
 use super::need::{PodDemand, ScaledService, Situation};
-use super::others::{Departures, FirstStarts};
+use super::others::Others;
 use super::request::Range;
 use super::size::{Growth, Peak};
 use super::workload::{START_MAX, Workload, Write};
@@ -68,8 +68,7 @@ pub struct Floor {
     pub needed: u32,
     peak: Peak,
     growth: Growth,
-    departures: Departures,
-    first_starts: FirstStarts,
+    others: Others,
     disturbed_at: Instant,
     needed_at: Instant,
     unready_since: Instant,
@@ -87,8 +86,7 @@ impl Floor {
             needed: 0,
             peak,
             growth: Growth::default(),
-            departures: Departures::default(),
-            first_starts: FirstStarts::default(),
+            others: Others::default(),
             disturbed_at: now,
             needed_at: now,
             unready_since: now,
@@ -98,7 +96,7 @@ impl Floor {
     /// Whether the workload may have something that Tombolo has added.
     #[must_use]
     pub fn has_added(&self) -> bool {
-        !self.memory.claims.is_empty()
+        self.memory.claims != Claims::default()
     }
 
     /// Updates the floor and the capacity, and returns the next write.
@@ -119,9 +117,8 @@ impl Floor {
         self.memory.kept = min;
 
         let size = self.own_size(workload).clamp(min, REPLICAS_MAX);
-        let others = self.first_starts.started(&service.others, now);
+        let others = self.others.observe(&service.others, now);
         let mut need = service.need(&others, self.memory.usual.unwrap_or(size), max, situation);
-        self.cover_departures(&mut need, service, max, now);
         let is_failing = self.observe_failure(ready, workload, &need, now);
         need.is_disturbed |= is_failing;
 
@@ -167,21 +164,8 @@ impl Floor {
 
     /// The next write that takes back what Tombolo has added. None: nothing is left.
     pub fn release(&mut self, workload: &Workload) -> Option<Write> {
-        let Memory {
-            claims, kept, floor, ..
-        } = &mut self.memory;
-        claims.observe(workload);
-
-        // Its user or its calls have asked for more than Tombolo did.
-        if workload.replicas > *floor {
-            claims.keep_running();
-        }
-
-        let write = claims.lower(workload, *kept, true);
-        if write.is_none() {
-            *claims = Claims::default();
-        }
-        write
+        let memory = &mut self.memory;
+        memory.claims.release(workload, memory.floor, memory.kept)
     }
 
     /// The last write has succeeded.
@@ -218,17 +202,6 @@ impl Floor {
             return false;
         }
         proven > SMALL_MAX.min(need.usual_elsewhere) || now >= self.unready_since + START_MAX
-    }
-
-    fn cover_departures(&mut self, need: &mut PodDemand, service: &ScaledService, max: u32, now: Instant) {
-        let is_covering = self.memory.cover > 0;
-        let part = self
-            .departures
-            .observe(service.others.len(), need.usual_elsewhere, is_covering, now);
-
-        if let Some((usual, part)) = self.memory.usual.zip(part) {
-            need.cover = need.cover.max(usual + part).min(max);
-        }
     }
 
     fn own_size(&self, workload: &Workload) -> u32 {
@@ -291,7 +264,7 @@ impl Floor {
         let is_indispensable = |elsewhere: u32| 2 * (size_without + elsewhere) <= cover;
 
         // The covered cluster has left for good, or an undrain has returned the calls to a workload that the user had stopped.
-        if need.cover < cover && is_indispensable(need.usual_elsewhere) {
+        if is_indispensable(need.usual_elsewhere) {
             memory.kept = memory.kept.max(cover);
         }
 

@@ -30,7 +30,9 @@ impl Losses {
             .collect();
     }
 
-    pub(super) fn is_lost(&self, cluster: &ClusterId, now: Instant) -> bool {
+    /// Whether `cluster` has been unreachable for long enough to be covered.
+    #[must_use]
+    pub fn is_lost(&self, cluster: &ClusterId, now: Instant) -> bool {
         self.0
             .get(cluster)
             .is_some_and(|since| now >= *since + LOST_AFTER)

@@ -74,12 +74,24 @@ impl ScaledService {
         situation: &Situation<'_>,
     ) -> PodDemand {
         let here = &self.own.cluster;
-        let members: Vec<&ClusterView> = situation.snapshot.clusters.values().collect();
+        let views = &situation.snapshot.clusters;
+        let has_vanished =
+            |id: &ClusterId| id != here && self.others.iter().all(|one| one.export.cluster != *id);
+        let evicted = others
+            .iter()
+            .filter(|export| !views.contains_key(&export.cluster));
+        let evicted = Vec::from_iter(evicted.filter_map(|export| {
+            Some(ClusterView {
+                id: export.cluster.clone(),
+                ..views.get(here)?.clone()
+            })
+        }));
+        let members: Vec<&ClusterView> = views.values().chain(&evicted).collect();
         let exports = [others, &[&*self.own]].concat();
         let mut exporters = Exporters::new(&members, &exports, |by, to| self.may_import(by, to));
 
         for site in &mut exporters.sites {
-            if situation.has_lost(site.export) {
+            if situation.has_lost(site.export) || has_vanished(&site.export.cluster) {
                 site.leaving_percent = ALL_PERCENT;
             }
             if site.export.cluster == *here {
@@ -94,7 +106,8 @@ impl ScaledService {
         let Some(own) = exporters.site(here).copied() else {
             return PodDemand::default();
         };
-        let others: Vec<Site<'_>> = exporters.alternatives(&own).copied().collect();
+        let mut others: Vec<Site<'_>> = exporters.alternatives(&own).copied().collect();
+        others.retain(|site| !has_vanished(&site.export.cluster));
 
         // A drained cluster is the last resort.
         let is_out = |site: &Site<'_>| site.leaving_percent > 0 || site.is_failing();
@@ -132,19 +145,6 @@ impl ScaledService {
 }
 
 impl Situation<'_> {
-    /// Whether a drain or a loss sends the calls of another cluster elsewhere.
-    #[must_use]
-    pub fn has_moved_calls(&self) -> bool {
-        let mut others = self
-            .snapshot
-            .clusters
-            .values()
-            .filter(|view| view.id != self.snapshot.cluster);
-        others.any(|view| {
-            view.steering.accepted_percent < ALL_PERCENT || self.losses.is_lost(&view.id, self.now)
-        })
-    }
-
     fn has_lost(&self, export: &Export) -> bool {
         self.losses.is_lost(&export.cluster, self.now)
             || self

@@ -205,12 +205,12 @@ fn a_needed_floor_is_written_again_and_returns_to_the_other_writer_s_value() {
 
     for (written, again, back) in [
         (1, &[Replicas(7)][..], &[Replicas(1)][..]),
-        (3, &[Replicas(9)], &[Replicas(3)]),
-        (20, &[Replicas(26)], &[Replicas(20)]),
+        (3, &[Replicas(7)], &[Replicas(3)]),
+        (9, &[], &[]),
     ] {
         let mut stage = Stage::covering(1, None);
         stage.workload.replicas = written;
-        assert_eq!(stage.run(100).last(), again.last());
+        assert_eq!(stage.run(100), again);
 
         stage.link = LinkState::Up;
         assert_eq!(stage.run(400), back);
@@ -368,6 +368,7 @@ fn a_standby_wakes_for_failed_pods_that_tombolo_does_not_scale_but_not_for_a_fir
 fn an_evicted_cluster_is_covered() {
     let mut stage = Stage::new(0, None);
     stage.service.others.clear();
+    stage.snapshot.clusters.remove(&id("east"));
     assert_eq!(stage.run(2_000), [Write::Replicas(6)]);
 }
 

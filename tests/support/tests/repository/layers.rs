@@ -75,10 +75,17 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("openraft", &["broker"]),
     ("quinn", &["lib/tunnel"]),
     ("h2", &["lib/tunnel", "lib/proxy", "tests/bench"]),
-    // The CLI and tests send DNS queries, and the fuzz tests parse DNS answers.
+    // The CLI, node agents and tests send DNS queries, and the fuzz tests parse DNS answers.
     (
         "hickory-proto",
-        &["dns", "cli", "tests/support", "tests/support/lab", "tests/fuzz"],
+        &[
+            "dns",
+            "cli",
+            "mesh/node-agent",
+            "tests/support",
+            "tests/support/lab",
+            "tests/fuzz",
+        ],
     ),
     (
         "kube",
