@@ -225,6 +225,7 @@ impl DrainTarget {
             .as_ref()
             .is_none_or(|drain| drain.end == Some(End::Completed));
 
+        let lacks_evidence = ended.is_some() && !outcome.unjudged.is_empty();
         if let Some(drain) = ended {
             self.accepted_percent = drain.accepted_percent();
             self.last = Some(drain);
@@ -237,8 +238,7 @@ impl DrainTarget {
             let cut_off = stragglers::sidecars(&self.view.observed).await;
             remainder.unheard_sidecars = cut_off.into_iter().map(|sidecar| sidecar.name).collect();
 
-            has_succeeded =
-                self.close_after.is_none() || (remainder.is_empty() && outcome.unjudged.is_empty());
+            has_succeeded = self.close_after.is_none() || (remainder.is_empty() && !lacks_evidence);
             outcome.remainder = Some(remainder);
         }
 

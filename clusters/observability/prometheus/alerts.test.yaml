@@ -434,7 +434,7 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'tombolo_agent_kubernetes_missing_replicas{export="shop/undone"}', values: 0 6 6 0 6 6 0 6 6 0 6 6 }
-      - { series: 'tombolo_agent_kubernetes_missing_replicas{export="shop/starting"}', values: 0 0 0 0 0 0 0 6 6 3 0 0 }
+      - { series: 'tombolo_agent_kubernetes_missing_replicas{export="shop/starting"}', values: _x7 6 6 3 0 0 }
     alert_rule_test:
       - eval_time: 11m
         alertname: TomboloFloorNotReached

@@ -252,10 +252,11 @@ groups:
           summary: "{{ $labels.service }} has lost its endpoints in {{ $labels.member }}"
           description: "Other clusters serve its calls. Check that they have enough pods."
           runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
-      # The median stays above 0 while another tool undoes the floor again and again.
+      # It adds up the time, because another tool may undo the floor again and again.
       - alert: TomboloFloorNotReached
-        expr: quantile_over_time(0.5, tombolo_agent_kubernetes_missing_replicas[4m]) > 0
-        for: 3m
+        expr: |-
+          count_over_time((max by (export) (tombolo_agent_kubernetes_missing_replicas) > 0)[15m:30s]) > 10
+          and on (export) max_over_time(tombolo_agent_kubernetes_missing_replicas[2m]) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.export }} has fewer ready pods than its floor"

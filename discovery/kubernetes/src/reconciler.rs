@@ -253,7 +253,10 @@ impl Reconciler {
             }
             Observation::Pod(event) => self.cache.pod_event(*event, &mut effects),
             Observation::PodLabels(event) => self.cache.pod_labels_event(*event, &mut effects),
-            Observation::RunningSidecars(event) => self.cache.confirmations.running_event(*event),
+            Observation::RunningSidecars(event) => self
+                .cache
+                .confirmations
+                .running_event(*event, self.config.node_mode),
             Observation::Cidr(event) => self.cache.cidr_event(*event, &mut effects),
             Observation::Property(event) => self.cache.property_event(*event, &mut effects),
             Observation::Released(event) => self.cache.released_event(*event, &mut effects),

@@ -162,6 +162,7 @@ impl GatewayTask {
             );
             let missing = self.edge.missing_backends(gateway);
             report.problems.extend(missing.iter().cloned());
+            report.problems.extend(self.edge.missing_policies(gateway));
             self.missing.insert(gateway.name.clone(), missing);
             reports.push(report);
         }

@@ -8,7 +8,7 @@ use crate::snapshot::{Scope, Snapshot};
 /// False if this cluster is drained or `drilled`, and another one can take over. A serving cluster must then run a `gateway` of the same
 /// name. One must also have a ready pod of one of the `backends`, if any is exported.
 ///
-/// Also false if no backend can be reached from here, and another cluster that is not lost runs that Gateway.
+/// Also false if no backend can be reached from here, and another cluster that is neither drained nor lost runs that Gateway.
 #[must_use]
 pub fn wants_traffic(
     snapshot: &Snapshot,
@@ -43,7 +43,9 @@ pub fn wants_traffic(
         })
     };
     let is_cut_off = !backends.is_empty() && !backends.iter().any(is_reachable);
-    if is_cut_off && others().any(|view| snapshot.lease(&view.id) != Some(Lease::Lost)) {
+    // A drained cluster cannot see these backends, so its path fails. This one must then attract the calls, so that the drain sees them fail.
+    let may_serve = |id: &ClusterId| !is_out(id) && snapshot.lease(id) != Some(Lease::Lost);
+    if is_cut_off && others().any(|view| may_serve(&view.id)) {
         return false;
     }
     if !is_out(&snapshot.cluster) {
@@ -145,14 +147,22 @@ mod tests {
         use Lease::{Alive, Lost};
         use LinkState::{Down, Up};
 
-        for (lease, link, expected) in [(Alive, Up, true), (Alive, Down, false), (Lost, Down, true)] {
+        // Lease, link and accepted share of `east`, and the result.
+        for (lease, link, percent, expected) in [
+            (Alive, Up, 100, true),
+            (Alive, Down, 100, false),
+            (Alive, Down, 0, true),
+            (Lost, Down, 100, true),
+        ] {
             let world = World::new().member("east", "us").lease("east", lease);
             let world = world
                 .serves("home", Vec::new())
                 .serves("east", vec![endpoint("10.0.0.1", "")]);
             let gateway = ServiceKey::parse("shop/public").unwrap();
             let mut snapshot = world.whole();
-            snapshot.clusters.get_mut(&id("east")).unwrap().ingresses = vec![gateway.clone()];
+            let east = snapshot.clusters.get_mut(&id("east")).unwrap();
+            east.ingresses = vec![gateway.clone()];
+            east.steering.accepted_percent = percent;
 
             let backends = [(Scope::Clusterset, world.import.key.clone())];
             assert_eq!(

@@ -49,6 +49,16 @@ impl Gateway {
         policies.of_gateway(&self.name, &self.workload(port))
     }
 
+    /// The rules that serve only with a policy.
+    pub fn rules_with_required_policies(&self) -> impl Iterator<Item = &Rule> {
+        let tables = self
+            .listeners
+            .iter()
+            .flat_map(|listener| listener.requests.values());
+        let rules = tables.flat_map(|table| &table.entries).map(|entry| &*entry.rule);
+        rules.filter(|rule| !rule.required_policies.is_empty())
+    }
+
     /// Why `rule` must not be served: a policy that it requires has not arrived.
     #[must_use]
     pub fn missing_policy(&self, rule: &Rule, policies: &Policies) -> Option<String> {
@@ -125,7 +135,9 @@ impl Gateway {
                     && has_same_elements(path, other_path)
                     && other.when.holds(request, &normalized(path))
             };
-            if is_avoided(&other.rule.object) && !is_exception() {
+            let requires_policy =
+                other.rule.object != own.rule.object && !other.rule.required_policies.is_empty();
+            if (requires_policy || is_avoided(&other.rule.object)) && !is_exception() {
                 return Err(Ambiguous::Reading(other.rule.object.clone()));
             }
         }

@@ -55,6 +55,7 @@ use crate::http::{self, Public};
 use crate::listen::Listeners;
 use crate::outbound::Outbound;
 use crate::outbound::routing::edge_port;
+use crate::policies::PolicySet;
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, JudgedCall, PublicCalls};
 use crate::upstream::backends::Side;
 use crate::upstream::{NoRoute, Route, View};
@@ -84,6 +85,8 @@ pub struct Edge {
 /// A Gateway with what the edge has prepared for it.
 #[derive(Debug)]
 struct GatewayState {
+    /// Whether a route names a policy without which it must not serve.
+    requires_policies: bool,
     gateway: Gateway,
     certificates: Certificates,
     backends: BackendClients,
@@ -91,6 +94,16 @@ struct GatewayState {
     own_policies: Option<Arc<OwnPolicies>>,
     policies: Policies,
     calls: Arc<PublicCalls>,
+}
+
+impl GatewayState {
+    /// The policies that apply, given those of the `process`.
+    fn policies_among(&self, process: Arc<PolicySet>) -> Arc<PolicySet> {
+        match &self.own_policies {
+            Some(own) => own.with_keys_of(process),
+            None => process,
+        }
+    }
 }
 
 /// Both ends of a connection.
@@ -141,6 +154,7 @@ impl Edge {
             let served = GatewayState {
                 certificates: Certificates::load(&gateway.listeners, before.map(|old| &old.certificates)),
                 backends: BackendClients::load(gateway, before.map(|old| &old.backends)),
+                requires_policies: gateway.rules_with_required_policies().next().is_some(),
                 gateway: gateway.clone(),
                 own_policies: own_policies.clone(),
                 policies: Policies::default(),
@@ -199,6 +213,24 @@ impl Edge {
         });
 
         missing.chain(misnamed).collect()
+    }
+
+    /// The routes of `gateway` that wait for a policy, each as a sentence.
+    #[must_use]
+    pub fn missing_policies(&self, gateway: &Gateway) -> BTreeSet<String> {
+        let process = &self.outbound.upstream.process;
+        let Some(compiled) = self
+            .find_gateway(&gateway.name)
+            .zip(process.policies())
+            .map(|(served, all)| served.policies_among(all))
+        else {
+            return BTreeSet::new();
+        };
+
+        let rules = gateway.rules_with_required_policies();
+        rules
+            .filter_map(|rule| gateway.missing_policy(rule, &compiled.policies))
+            .collect()
     }
 
     /// The sockets of the edge. The target of each one is a Gateway and a port in it.

@@ -8,6 +8,7 @@ mod health;
 mod identities;
 mod logins;
 mod mistakes;
+mod required;
 mod responses;
 mod sessions;
 mod site;

@@ -171,6 +171,23 @@ fn doubt(cluster: &ClusterId, lowers_share: bool, tallies: &[Tally]) -> Option<&
     }
 }
 
+fn unjudged_public_calls(drain: &Drain) -> Vec<String> {
+    match drain.end {
+        Some(End::Completed) => drain
+            .public_waits(u64::MAX)
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn public_doubt(unjudged: &[String]) -> Option<String> {
+    let waits = shortened_list(unjudged, NAMED_MAX);
+    (!unjudged.is_empty())
+        .then(|| format!("at the end of the drain, {waits}; check your load balancer and DNS"))
+}
+
 fn switch_off_line(cluster: &str, brokers: Option<&[String]>) -> String {
     let unused = "Tombolo sees no more calls there";
     match brokers {
@@ -221,13 +238,16 @@ impl Outcome {
         let exports = watched.view.records.exports.values().map(|record| &record.export);
         let excepted =
             exports.filter(|export| export.cluster == watched.cluster && !follows_drains(&export.spec));
+        let last = watched.last.as_ref().filter(|_| watched.accepted_percent == 0);
+        let unjudged = last.map(unjudged_public_calls).unwrap_or_default();
 
         Self {
+            doubt: public_doubt(&unjudged),
+            unjudged,
             excepted: excepted.map(|export| export.key.to_string()).collect(),
             pinned: pinned.keys().map(ToString::to_string).collect(),
             remainder: None,
             rules: Rules::PublicCalls,
-            unjudged: Vec::new(),
             brokers: watched
                 .view
                 .of_cluster(&watched.cluster)
@@ -239,7 +259,6 @@ impl Outcome {
             accepted_percent: watched.accepted_percent,
             steps: Vec::new(),
             conclusive: false,
-            doubt: None,
             staying: (watched
                 .last
                 .iter()
@@ -266,15 +285,8 @@ impl Outcome {
             let services = shortened_list(&unproven, NAMED_MAX);
             format!("callers of {services} had no success in the last step; check whether they hang or fail")
         });
-        let mut unjudged = Vec::new();
-        if drain.end == Some(End::Completed) {
-            unjudged.extend(drain.public_waits(u64::MAX).iter().map(ToString::to_string));
-        }
-        let of_gateways = (!unjudged.is_empty()).then(|| {
-            let waits = shortened_list(&unjudged, NAMED_MAX);
-            format!("{waits}; check your load balancer and DNS")
-        });
-        let doubt = of_gateways
+        let unjudged = unjudged_public_calls(drain);
+        let doubt = public_doubt(&unjudged)
             .or_else(|| doubt(&drain.cluster, drain.lowers_share(), &drain.tallies).map(str::to_owned))
             .or(of_services);
 

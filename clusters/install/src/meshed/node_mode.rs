@@ -8,7 +8,7 @@ use super::State;
 use super::pod::Sidecar;
 use super::request::Request;
 
-const UNREPORTED: &str = "waits for the node agent of its node, which `tombolo join --node-mode` installs";
+const UNREPORTED: &str = "waits for a node, or for the node agent that `tombolo join --node-mode` installs";
 const UNREQUESTED: &str = "is leaving the mesh, unless the value of the label tombolo.io/mesh is misspelt; if node mode was removed, replace the pod";
 const WITHOUT_INIT_CONTAINER: &str = "joined while running, so it is unprotected after a reboot until the node agent starts; replace the pod when convenient";
 

@@ -10,6 +10,7 @@ use tombolo_clusterset::confirmation::{Confirmation, LAG_AFTER, is_supported_by}
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::node_mode::RETIRED_SUFFIX;
 
+use super::pod_labels::has_lost_its_proxy;
 use super::store::{ObjectId, Store};
 
 /// The sidecars of running pods. Other pods take no calls, and their sidecars begin with the current policies.
@@ -38,8 +39,11 @@ enum Status {
 
 impl Confirmations {
     /// Applies an event of the watch for running pods with a sidecar.
-    pub fn running_event(&mut self, event: Event<PartialObjectMeta<Pod>>) {
+    pub fn running_event(&mut self, event: Event<PartialObjectMeta<Pod>>, has_node_mode: bool) {
         let confirms = |pod: &PartialObjectMeta<Pod>| {
+            if has_lost_its_proxy(pod, has_node_mode) {
+                return None;
+            }
             Some(is_supported_by(pod.metadata.labels.as_ref()?.get(SIDECAR_LABEL)?))
         };
         self.running.apply_event(event, confirms);
@@ -134,12 +138,12 @@ mod tests {
 
     fn running(pods: &[(&str, &str)]) -> Confirmations {
         let mut confirmations = Confirmations::default();
-        confirmations.running_event(Event::Init);
+        confirmations.running_event(Event::Init, false);
         for (name, version) in pods {
             let pod = serde_json::json!({ "metadata": { "namespace": "shop", "name": name, "labels": { SIDECAR_LABEL: version } } });
-            confirmations.running_event(Event::InitApply(serde_json::from_value(pod).unwrap()));
+            confirmations.running_event(Event::InitApply(serde_json::from_value(pod).unwrap()), false);
         }
-        confirmations.running_event(Event::InitDone);
+        confirmations.running_event(Event::InitDone, false);
         confirmations
     }
 

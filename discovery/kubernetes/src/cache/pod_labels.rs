@@ -22,12 +22,17 @@ use super::{Cache, Effects, id_of};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodLabels(Box<str>);
 
+/// After node mode was pruned, nobody may remove the label that says that a pod has a proxy.
+pub(super) fn has_lost_its_proxy(pod: &PartialObjectMeta<Pod>, has_node_mode: bool) -> bool {
+    let annotations = pod.metadata.annotations.as_ref();
+    !has_node_mode && annotations.is_some_and(|all| all.contains_key(STATUS_ANNOTATION))
+}
+
 impl PodLabels {
-    /// The labels of `pod`. After node mode has gone, nobody may remove the label of a pod whose proxy has ended.
+    /// The labels of `pod`.
     #[must_use]
     pub fn read(pod: &PartialObjectMeta<Pod>, has_node_mode: bool) -> Self {
-        let annotations = pod.metadata.annotations.as_ref();
-        let is_stale = !has_node_mode && annotations.is_some_and(|all| all.contains_key(STATUS_ANNOTATION));
+        let is_stale = has_lost_its_proxy(pod, has_node_mode);
 
         let labels = pod.metadata.labels.iter().flatten();
         let lines: String = labels

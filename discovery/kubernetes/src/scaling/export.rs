@@ -21,7 +21,7 @@ const READ_BUSY_EVERY: Duration = Duration::from_secs(5);
 /// The least time between two equal writes. A tool that undoes each write at once would otherwise restart pods all the time.
 const REWRITE_EVERY: Duration = Duration::from_secs(5);
 
-/// Tombolo's write hides the other manager of a Deployment until its next sync. The warning stays for so long.
+/// Tombolo's write can hide the other manager until its next sync. The warning stays for so long.
 const MANAGER_REMEMBERED_FOR: Duration = Duration::from_secs(3_600);
 
 /// A tool may delete an export and create it again. Its pods stay for so long.
@@ -107,10 +107,12 @@ impl ScaledExport {
 
     /// The needed pods that are not ready.
     pub(crate) fn missing_replicas(&self) -> u32 {
-        match self.missing_since {
-            Some(_) => 0,
-            None => self.floor.needed.saturating_sub(self.ready),
-        }
+        let Some(reading) = self.reading.as_ref().filter(|_| self.missing_since.is_some()) else {
+            return self.floor.needed.saturating_sub(self.ready);
+        };
+
+        // Without the annotations, the ready pods are not known.
+        self.floor.memory.cover.saturating_sub(reading.workload.replicas)
     }
 
     pub(crate) fn target(&self) -> Option<&Target> {
@@ -206,13 +208,14 @@ impl ScaledExport {
             .minimum_manager
             .as_ref()
             .or(reading.replicas_manager.as_ref());
-        let may_be_hidden = reading.workload.autoscaler.is_none() && self.floor.has_added();
+        let has_added = self.floor.has_added();
 
         if let Some(manager) = seen {
             self.manager = Some((manager.clone(), now));
         } else {
-            self.manager
-                .take_if(|(_, at)| !may_be_hidden || now >= *at + MANAGER_REMEMBERED_FOR);
+            self.manager.take_if(|(manager, at)| {
+                !(has_added && manager.is_hidden_by_writes) || now >= *at + MANAGER_REMEMBERED_FOR
+            });
         }
     }
 
@@ -296,7 +299,7 @@ impl ScaledExport {
         }
         if self.missing_since.is_some() && cover > 0 {
             message.push_str(
-                "; the annotations are gone, but the pods stay until no cluster is drained or lost",
+                "; the annotations are gone, so Tombolo no longer keeps this floor; it takes its pods back when no cluster is drained or lost",
             );
         }
 

@@ -21,6 +21,8 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Manager {
     pub(crate) deployer: Deployer,
+    /// Whether it is no manager any more after Tombolo has written the field.
+    pub(crate) is_hidden_by_writes: bool,
     name: String,
     field: &'static str,
 }
@@ -40,6 +42,7 @@ impl Manager {
 
         Some(Self {
             deployer,
+            is_hidden_by_writes: field == "replicas" || !is_server_side,
             name: excerpt(name),
             field,
         })
@@ -83,6 +86,7 @@ impl Manager {
             deployer,
             name,
             field,
+            ..
         } = self;
         format!(
             "{} (field manager {name} of {field}); {}",

@@ -17,9 +17,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::{EXCLUDE_INBOUND_PORTS, SETTINGS_CONFIG_MAP, SIDECAR_LABEL};
+use tombolo_clusterset::node_mode::STATUS_ANNOTATION;
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
 
+use super::pod_addresses::SELECTOR;
 use crate::api::plural;
 use crate::api::well_known::{IDENTITY_SECRET, RELEASED_PORTS};
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport};
@@ -146,7 +148,11 @@ pub(super) fn start(
         let event = event.modify(keep_labels);
         WatchMessage::Event(Observation::PodLabels(Box::new(event)))
     };
-    tasks.spawn(optional.clone().run("pod-labels", pod_labels, all.clone(), wrap));
+    tasks.spawn(
+        optional
+            .clone()
+            .run("pod-labels", pod_labels, all.clone().fields(SELECTOR), wrap),
+    );
     let sidecars = Api::<PartialObjectMeta<Pod>>::all(new_client());
     let running = all.clone().labels(SIDECAR_LABEL).fields("status.phase=Running");
     let wrap = |event: Event<PartialObjectMeta<Pod>>| {
@@ -182,7 +188,11 @@ fn keep_labels(pod: &mut PartialObjectMeta<Pod>) {
         let labels = metadata.labels.get_or_insert_default();
         labels.insert(EXCLUDE_INBOUND_PORTS.annotation.to_owned(), ports);
     }
+    let annotations = metadata.annotations.unwrap_or_default();
+    let is_in_node_mode = annotations.contains_key(STATUS_ANNOTATION);
+
     pod.metadata = ObjectMeta {
+        annotations: is_in_node_mode.then(|| [(STATUS_ANNOTATION.to_owned(), String::new())].into()),
         namespace: metadata.namespace,
         name: metadata.name,
         labels: metadata.labels,

@@ -28,6 +28,8 @@ pub struct PublicCalls {
     pub baseline: u64,
     /// When it still got them in the last step, milliseconds since the Unix epoch. 0: never.
     pub arrived_ms: u64,
+    /// Those that it has got since then.
+    pub strays: u64,
     /// Those that other clusters have got in the last step since then.
     pub elsewhere: u64,
 }
@@ -40,6 +42,7 @@ impl PublicCalls {
             gateway,
             baseline: 0,
             arrived_ms: 0,
+            strays: 0,
             elsewhere: 0,
         }
     }
@@ -118,17 +121,24 @@ impl Drain {
         for public in &mut self.public {
             let count = judged_as(&public.gateway).and_then(|key| report.tally.services.get(&key));
             let calls = count.map_or(0, |count| count.calls);
-            let is_busy = calls.saturating_mul(FALL_MIN).saturating_mul(baseline_ms.max(1))
-                > public.baseline.saturating_mul(millis(report.step.report_every));
 
             match *by == self.cluster {
                 true if step == 0 => public.baseline = public.baseline.saturating_add(calls),
-                true if is_last && is_busy => {
-                    public.arrived_ms = now_ms;
-                    public.elsewhere = 0;
-                }
+                true if is_last => public.strays = public.strays.saturating_add(calls),
                 false if is_last => public.elsewhere = public.elsewhere.saturating_add(calls),
                 true | false => {}
+            }
+
+            // The rate counts over at least one step. Otherwise one call to a quiet Gateway would look like much.
+            let since_ms = public.arrived_ms.max(self.step_began_ms);
+            let period_ms = now_ms
+                .saturating_sub(since_ms)
+                .max(millis(self.schedule.step_duration));
+            let usual = public.baseline.saturating_mul(period_ms) / baseline_ms.max(1);
+            if public.strays.saturating_mul(FALL_MIN) > usual {
+                public.arrived_ms = now_ms;
+                public.strays = 0;
+                public.elsewhere = 0;
             }
         }
     }

@@ -93,6 +93,8 @@ fn the_last_step_waits_for_public_calls() {
     assert_eq!(last_step(0, |_| [0, 0]), (60, String::new()));
     assert_eq!(last_step(100, after(0, [0, 100])), (60, String::new()));
     assert_eq!(last_step(100, after(150, [5, 95])), (210, String::new()));
+    let with_strays = |second: u64| [u64::from(second.is_multiple_of(30)), 7];
+    assert_eq!(last_step(7, with_strays), (60, String::new()));
 
     for (later, reason) in [
         ([30, 70], "have reached home"),

@@ -1,3 +1,5 @@
+mod simulation;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -348,7 +350,7 @@ fn a_drained_workload_may_stop_below_its_range() {
 #[test]
 fn a_standby_wakes_for_failed_pods_that_tombolo_does_not_scale_but_not_for_a_first_rollout() {
     // The pods that were ready before, and the seconds until the standby wakes.
-    for (ready, seconds) in [(3, 1), (0, 61)] {
+    for (ready, seconds) in [(3, 1), (0, 60)] {
         let mut stage = Stage::new(0, None);
         stage.service.others = vec![Arc::new(sized("east", ready, None))];
         stage.run(1);

@@ -198,10 +198,7 @@ impl<'a> Admitter<'a> {
     fn policy(&self) -> Result<Arc<Policy>, Rejection> {
         let compiled = self.edge.outbound.upstream.process.policies();
         let compiled = compiled.ok_or_else(Rejection::rules_unknown)?;
-        let compiled = match &self.served.own_policies {
-            Some(own) => own.with_keys_of(compiled),
-            None => compiled,
-        };
+        let compiled = self.served.policies_among(compiled);
 
         let served = self.served;
         let port = self.connection.gateway.port;

@@ -19,6 +19,16 @@ impl Edge {
             return None;
         }
 
+        let mut answer = match self.wants_traffic(gateway)? {
+            true => answer::plain(200, "ok\n".into()),
+            false => answer::plain(503, "drained, or no backend can be reached\n".into()),
+        };
+        answer.head.headers.set("cache-control", "no-store");
+        Some(answer)
+    }
+
+    /// Whether the health path succeeds. None while that is not known.
+    pub(super) fn wants_traffic(&self, gateway: &ServiceKey) -> Option<bool> {
         let upstream = &self.outbound.upstream;
         let snapshot = upstream.process.snapshots.current()?;
         let served = self.find_gateway(gateway)?;
@@ -43,12 +53,7 @@ impl Edge {
                 .unwrap_or_default()
         };
 
-        let mut answer = match wants_traffic(&snapshot, drilled, gateway, &backends, link) {
-            true => answer::plain(200, "ok\n".into()),
-            false => answer::plain(503, "drained, or no backend can be reached\n".into()),
-        };
-        answer.head.headers.set("cache-control", "no-store");
-        Some(answer)
+        Some(wants_traffic(&snapshot, drilled, gateway, &backends, link))
     }
 
     /// The health path moves all requests to `gateway`, also those without a route or an import. So a drain judges them together.

@@ -3,7 +3,9 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tombolo_edge_rules::{Gateway, Listener};
 
 use super::steps::{Steps, not_found};
@@ -26,7 +28,13 @@ pub(super) struct Requests {
     callee: Callee,
     forwarder: Forwarder,
     calls: Arc<PublicCalls>,
+    downstream: Arc<Downstream>,
+    /// When a request next looks at the health path. None without one.
+    next_look: Option<Mutex<Instant>>,
 }
+
+/// While the health path fails, a connection ends after so long. A client with keep-alive would otherwise never ask DNS again.
+const HEALTH_LOOK_EVERY: Duration = Duration::from_secs(10);
 
 impl Requests {
     pub(super) fn new(
@@ -41,7 +49,11 @@ impl Requests {
             ..edge.public.clone()
         }));
 
+        let first_look = || Mutex::new(edge.outbound.upstream.process.now() + HEALTH_LOOK_EVERY);
+
         Self {
+            next_look: edge.settings.health_path.is_some().then(first_look),
+            downstream: Arc::clone(&downstream),
             forwarder: Forwarder::new(
                 &edge.outbound,
                 callee.clone(),
@@ -53,6 +65,22 @@ impl Requests {
             connection,
             callee,
             calls,
+        }
+    }
+
+    fn follow_health_path(&self) {
+        let Some(next_look) = &self.next_look else {
+            return;
+        };
+        let now = self.edge.outbound.upstream.process.now();
+        let mut next_look = next_look.lock();
+        if now < *next_look {
+            return;
+        }
+
+        *next_look = now + HEALTH_LOOK_EVERY;
+        if self.edge.wants_traffic(&self.connection.gateway.service) == Some(false) {
+            self.downstream.retire();
         }
     }
 
@@ -124,6 +152,7 @@ impl Handler for Requests {
     }
 
     async fn serve(&self, exchange: &mut Exchange<'_>) -> io::Result<NextStep> {
+        self.follow_health_path();
         let mut record = self.record();
         match self.find_target(&mut exchange.head, &mut record).await {
             Ok(target) => {

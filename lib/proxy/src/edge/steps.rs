@@ -112,7 +112,7 @@ impl<'s> Steps<'s> {
     /// policies of its final route.
     async fn admit(&mut self, head: &mut RequestHead) -> Step<()> {
         let gateway = self.admitter.policy_of_gateway(head)?;
-        if gateway.is_open() {
+        if gateway.is_open() && !self.served.requires_policies {
             return Ok(());
         }
 
@@ -257,7 +257,7 @@ impl<'s> Steps<'s> {
 
     /// Like [`Self::find_rule`], but refuses a request that may be meant for a route with policies.
     fn unambiguous_rule(&mut self, head: &RequestHead, gateway: &Policy) -> Step<Option<&'s Arc<Rule>>> {
-        if !gateway.concerns_routes {
+        if !gateway.concerns_routes && !self.served.requires_policies {
             return Ok(self.find_rule(head));
         }
 

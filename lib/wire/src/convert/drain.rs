@@ -120,6 +120,7 @@ impl From<&PublicCalls> for v1::PublicCalls {
             gateway: Some((&calls.gateway).into()),
             baseline: calls.baseline,
             arrived_unix_ms: calls.arrived_ms,
+            strays: calls.strays,
             elsewhere: calls.elsewhere,
         }
     }
@@ -132,6 +133,7 @@ impl TryFrom<&v1::PublicCalls> for PublicCalls {
             gateway: service_key("public_calls.gateway", sent.gateway.as_ref())?,
             baseline: sent.baseline,
             arrived_ms: sent.arrived_unix_ms,
+            strays: sent.strays,
             elsewhere: sent.elsewhere,
         })
     }

@@ -1,12 +1,13 @@
 //! The health path tells a global load balancer about drills and drains, and a drain sees the clients that still come.
 
+use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
 
 use tombolo_test_support::eventually;
 
 use super::address;
-use super::site::Site;
+use super::site::{Site, read_until};
 use crate::client::{LIMIT, curl, wait_for};
 use crate::{AKS, EKS};
 
@@ -61,6 +62,14 @@ fn public_traffic_follows_a_drill_and_a_drain() {
     ] {
         eventually(LIMIT, &line, || tombolo("status").stdout.contains(&line));
     }
+
+    let mut kept = TcpStream::connect(edge).expect("the edge accepts");
+    eventually(LIMIT, "a client with keep-alive must connect again", || {
+        write!(kept, "HEAD {PATH} HTTP/1.1\r\nhost: shop\r\n\r\n").expect("the connection is open");
+        read_until(&kept, "\r\n\r\n")
+            .to_lowercase()
+            .contains("connection: close")
+    });
 
     assert_eq!(tombolo(&format!("undrain {AKS} --now")).code, 0);
     wait_for(200, edge, PATH, &[]);

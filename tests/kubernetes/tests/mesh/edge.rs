@@ -184,7 +184,7 @@ fn a_route_never_serves_without_the_policy_that_it_names() {
     suite.prepare(cluster).expect("the cluster accepts Gateway API");
     kubectl("wait crd --all --for=condition=Established");
     let shop = include_str!("node_agent.yaml").replace("SERVER_NODE", cluster.nodes()[0].name());
-    apply(cluster, &shop);
+    apply(cluster, &shop.replace("tombolo.io/mesh: enabled, ", ""));
     apply(cluster, GATEWAY);
     kubectl("wait gateway/public --for=condition=Programmed --timeout=120s");
     kubectl("rollout status deployment/public-tombolo --timeout=120s");

@@ -57,23 +57,19 @@ impl Policies {
             EdgeTarget::Route(route.clone()),
             EdgeTarget::Gateway(gateway.clone()),
         ];
-        let access = self
-            .access
-            .iter()
-            .map(|(origin, policy)| (&origin.name, &policy.covers));
-        let mut all = access.chain(
-            self.tokens
-                .iter()
-                .map(|(origin, policy)| (&origin.name, &policy.covers)),
-        );
+        let is_target = |one: &Covers| matches!(one, Covers::Edge(own) if targets.iter().any(|target| own.includes(target)));
+        let is_named = |policy: &ObjectName| {
+            policy.kind == Kind::AccessPolicy && policy.namespace == route.namespace && *policy.name == *name
+        };
 
-        all.any(|(policy, covers)| {
-            let is_target = |one: &Covers| matches!(one, Covers::Edge(own) if targets.iter().any(|target| own.includes(target)));
-            policy.kind == Kind::AccessPolicy
-                && policy.namespace == route.namespace
-                && *policy.name == *name
-                && covers.iter().any(is_target)
-        })
+        // The tokens of a dry run are validated too, but that protects nothing.
+        match self.access.iter().find(|(origin, _)| is_named(&origin.name)) {
+            Some((_, policy)) => !policy.is_trial && policy.covers.iter().any(is_target),
+            None => self
+                .tokens
+                .iter()
+                .any(|(origin, policy)| is_named(&origin.name) && policy.covers.iter().any(is_target)),
+        }
     }
 
     /// All rate limits of Gateways and routes.

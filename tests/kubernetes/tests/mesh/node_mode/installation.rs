@@ -114,11 +114,13 @@ fn pruned_manifests_release_the_pods() {
     join(cluster, "shop");
     let with_sidecar = Callers::with_options(cluster, "sidecars", "enabled", "--rate 5/s", "http://web.shop");
 
+    assert!(!processes(&cluster.nodes()[0], "node-proxy").is_empty());
     sync(cluster, "mesh.nodeAgent=false", &with_node_mode);
     eventually(3 * TIMEOUT, "the proxies have ended", || {
         processes(&cluster.nodes()[0], "node-proxy").is_empty()
     });
     for callers in [&callers, &with_sidecar] {
+        callers.await_count(callers.count() + 20);
         callers.await_answers(&["200"]);
     }
     assert_no_restarts(cluster, "shop");
