@@ -27,7 +27,8 @@ const ACCOUNT: &str = "web";
 fn pod(member: &Member, name: &str, labels: &BTreeMap<&str, &str>) {
     member.apply(&json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": SHOP, "labels": labels},
-        "spec": {"serviceAccountName": ACCOUNT, "automountServiceAccountToken": false,
+        "spec": {"nodeName": "node-1", "terminationGracePeriodSeconds": 0,
+            "serviceAccountName": ACCOUNT, "automountServiceAccountToken": false,
             "containers": [{"name": "web", "image": "web"}]},
     }));
 }
