@@ -162,7 +162,12 @@ impl Handler for Requests {
                     .forward(&session, exchange, &target, &mut record)
                     .await
             }
-            Err(answer) => exchange.answer(*answer, &mut record).await,
+            Err(answer) => {
+                if self.downstream.is_retired() {
+                    exchange.reply.close();
+                }
+                exchange.answer(*answer, &mut record).await
+            }
         }
     }
 

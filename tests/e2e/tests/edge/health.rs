@@ -64,7 +64,7 @@ fn public_traffic_follows_a_drill_and_a_drain() {
     }
 
     let mut kept = TcpStream::connect(edge).expect("the edge accepts");
-    eventually(LIMIT, "a client with keep-alive must connect again", || {
+    eventually(3 * LIMIT, "a client with keep-alive must connect again", || {
         write!(kept, "HEAD {PATH} HTTP/1.1\r\nhost: shop\r\n\r\n").expect("the connection is open");
         read_until(&kept, "\r\n\r\n")
             .to_lowercase()

@@ -69,12 +69,13 @@ const RARE: [(&str, &str, &str); 10] = [
 ];
 
 /// The prefixes of the processes that run only in Kubernetes. Their names are compared with the file that registers them.
-const IN_KUBERNETES: [(&str, &str); 2] = [
+const IN_KUBERNETES: [(&str, &str); 3] = [
     (
         "tombolo_agent_kubernetes_",
         "discovery/kubernetes/src/shell/metrics.rs",
     ),
     ("tombolo_mesh_", "mesh/src/run.rs"),
+    ("tombolo_node_agent_", "mesh/node-agent/src/node_mode/metrics.rs"),
 ];
 
 #[derive(Debug, PartialEq, Eq)]
