@@ -21,7 +21,7 @@ impl Edge {
 
         let mut answer = match self.wants_traffic(gateway)? {
             true => answer::plain(200, "ok\n".into()),
-            false => answer::plain(503, "drained, or no backend can be reached\n".into()),
+            false => answer::plain(503, "drained\n".into()),
         };
         answer.head.headers.set("cache-control", "no-store");
         Some(answer)
