@@ -30,7 +30,7 @@ pub fn wants_traffic(
     };
 
     let is_reachable = |(scope, key): &(Scope, ServiceKey)| {
-        // The snapshot says nothing about hosts outside the clusterset.
+        // Tombolo does not know the state of an external host, so it counts as reachable.
         if key.name.host().is_some() {
             return true;
         }

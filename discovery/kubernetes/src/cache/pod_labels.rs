@@ -22,7 +22,7 @@ use super::{Cache, Effects, id_of};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodLabels(Box<str>);
 
-/// After node mode was pruned, nobody may remove the label that says that a pod has a proxy.
+/// Whether the label of `pod` is stale. Pruning node mode ends its proxy, and also removes the agent's permission to change labels.
 pub(super) fn has_lost_its_proxy(pod: &PartialObjectMeta<Pod>, has_node_mode: bool) -> bool {
     let annotations = pod.metadata.annotations.as_ref();
     !has_node_mode && annotations.is_some_and(|all| all.contains_key(STATUS_ANNOTATION))

@@ -13,10 +13,10 @@ const VANISHED_FOR: Duration = Duration::from_secs(300);
 
 /// The exports of one service in other clusters.
 #[derive(Debug, Default)]
-pub(super) struct Others(BTreeMap<ClusterId, Seen>);
+pub(super) struct Others(BTreeMap<ClusterId, Entry>);
 
 #[derive(Debug)]
-struct Seen {
+struct Entry {
     record: Arc<ExportRecord>,
     at: Instant,
     /// From when its unready pods count as failed. An export without a capacity does not say that itself.
@@ -36,7 +36,7 @@ impl Others {
             };
             self.0.insert(
                 export.cluster.clone(),
-                Seen {
+                Entry {
                     record,
                     at: now,
                     fails_from,
@@ -45,7 +45,7 @@ impl Others {
         }
 
         self.0.retain(|_, seen| now < seen.at + VANISHED_FOR);
-        let counts = |seen: &&Seen| seen.record.export.capacity.is_some() || now >= seen.fails_from;
+        let counts = |seen: &&Entry| seen.record.export.capacity.is_some() || now >= seen.fails_from;
         Vec::from_iter(self.0.values().filter(counts).map(|seen| &seen.record.export))
     }
 }

@@ -175,7 +175,7 @@ impl Enrolment {
         {
             pod.update(listed);
         }
-        // Nobody is left who could remove the label.
+        // The cluster's agent can no longer remove the pod's label, so the pod leaves without waiting for that.
         if self.node.is_mode_removed.load(Ordering::Relaxed) {
             pod.is_requested = false;
             pod.decided_at = None;

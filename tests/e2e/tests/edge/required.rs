@@ -6,7 +6,7 @@ use super::site::Site;
 use crate::AKS;
 use crate::client::{LIMIT, curl, wait_for};
 
-/// The redirect stands for its backend.
+/// The route redirects, so the status 302 shows that it has served a request.
 const ROUTE: &str = "
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
