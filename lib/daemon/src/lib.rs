@@ -4,6 +4,7 @@
 //! - State that tasks share: [`connection_limit`] (limits concurrent connections), [`pending_connections`] (limits unauthenticated
 //!   connections), [`ready`] (readiness), [`shutdown`] (draining).
 //! - [`relay`]: forwards bytes between two connections.
+//! - `sock_diag`: inspects and resets TCP connections, on Linux.
 //! - [`seam`]: network, disk, clock and entropy as traits, so that tests can replace them. [`uds`] has its Unix sockets.
 //! - `shell`: modules with I/O: [`admin`], [`config`], [`download`], [`lookup`], [`pktinfo`], [`signals`], [`startup`], [`supervise`],
 //!   [`telemetry`].
@@ -25,6 +26,8 @@ pub mod relay;
 pub mod seam;
 pub mod shell;
 pub mod shutdown;
+#[cfg(target_os = "linux")]
+pub mod sock_diag;
 pub mod uds;
 
 pub use ready::Readiness;

@@ -7,6 +7,7 @@ use std::fmt::{self, Write};
 use std::net::SocketAddr;
 
 use jiff::fmt::temporal::DateTimePrinter;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::{ClusterId, ServiceKey};
@@ -234,10 +235,8 @@ struct Word<'a>(&'a str);
 
 impl fmt::Display for Word<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.bytes().try_for_each(|byte| match byte.is_ascii_graphic() {
-            true => f.write_char(byte.into()),
-            false => write!(f, "%{byte:02X}"),
-        })
+        const INVISIBLE: &AsciiSet = &CONTROLS.add(b' ');
+        utf8_percent_encode(self.0, INVISIBLE).fmt(f)
     }
 }
 

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
+use percent_encoding::{AsciiSet, percent_encode};
 use memchr::memmem;
 
 use crate::codec::message::{Headers, Length, Parts, RequestHead, ResponseHead};
@@ -164,15 +165,7 @@ fn readable(input: &[u8]) -> Cow<'_, [u8]> {
 }
 
 fn percent_encoded(raw: &[u8]) -> Bytes {
-    let mut encoded = Vec::with_capacity(raw.len());
-    for byte in raw {
-        match byte.is_ascii() {
-            true => encoded.push(*byte),
-            false => encoded.extend_from_slice(format!("%{byte:02X}").as_bytes()),
-        }
-    }
-
-    encoded.into()
+    percent_encode(raw, &AsciiSet::EMPTY).to_string().into()
 }
 
 fn need_more<T>(input: &[u8]) -> Result<Option<T>, Malformed> {
