@@ -3,6 +3,7 @@
 
 mod args;
 mod commands;
+mod finding;
 mod help;
 mod interrupt;
 mod layout;

@@ -59,6 +59,7 @@ pub use platform::{
     AssignedAddresses, AssignmentProblem, ExportState, ImportState, OwnGateways, PlatformEvent,
     RequiredAddresses, View,
 };
+pub use shell::error::Error;
 pub use shell::join::{JoinArgs, JoinError, JoinResult, check_leave, join, leave};
 pub use shell::platform::{Attachment, Leadership, Platform, Source};
-pub use shell::run::{Error, run};
+pub use shell::run::run;

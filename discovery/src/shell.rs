@@ -7,6 +7,7 @@ pub mod broker_channel;
 mod caller_reports;
 pub mod directory;
 mod drain_reports;
+pub mod error;
 pub mod identity;
 pub mod join;
 mod key_sets;

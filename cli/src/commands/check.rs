@@ -16,8 +16,9 @@ use anyhow::{Result, bail};
 use serde::Serialize;
 
 use super::status;
-use super::status::findings::{Finding, unencrypted};
+use super::status::findings::unencrypted;
 use crate::args::{Counted, Target};
+use crate::finding::Finding;
 use crate::layout::{ClusterAddresses, Layout};
 use crate::operator::counting::{ClusterAccess, clusters};
 use crate::output::{Tone, paint, print, quantity};

@@ -13,9 +13,9 @@ use tombolo_clusterset::select::Rank;
 use tombolo_clusterset::{ClusterId, ExportRecord, Label, Namespace, ServiceKey, ServiceName};
 
 use super::get::PortItem;
-use super::status::findings::{Finding, reported};
 use super::status::services;
 use crate::args::{Clusters, Target};
+use crate::finding::{Finding, reported};
 use crate::operator::BrokerRecords;
 use crate::operator::listeners::FailedListener;
 use crate::operator::local::ObservedCluster;

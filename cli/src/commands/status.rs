@@ -27,6 +27,7 @@ use tombolo_wire::v1::rotate_root_request::Step;
 use super::get::{ClusterItem, Clusters, LinkItem, Links};
 use super::risks;
 use crate::args::{self, Target};
+use crate::finding::Finding;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, ProcessInfo, Request};
 use crate::operator::callers::Callers;
@@ -37,7 +38,6 @@ use crate::operator::view::{self, Source, View};
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::print;
 use drains::Drains;
-use findings::Finding;
 use text::text;
 
 /// The whole status. JSON kind `status`.

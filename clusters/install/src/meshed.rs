@@ -5,9 +5,10 @@
 pub mod conditions;
 pub mod coverage;
 pub mod explain;
+pub mod http_probe;
 pub mod modes;
 pub mod network;
-pub mod node_mode;
+mod node_mode;
 pub mod pod;
 pub mod probes;
 pub mod refused;

@@ -5,6 +5,7 @@ pub mod about;
 pub mod crds;
 pub mod multicluster;
 mod policies;
+mod schema;
 pub mod well_known;
 
 pub use about::ClusterProperty;

@@ -7,7 +7,7 @@ use tombolo_clusterset::ClusterId;
 use tombolo_daemon::seam::Seams;
 
 use super::agent::{CACHE_FILE, EXPORT_IDENTITIES_FILE, VIPS_FILE};
-use super::run::Error;
+use super::error::Error;
 use crate::cache;
 use crate::export_identities::{EXPORT_IDENTITIES_VERSION, ExportIdentities};
 use crate::reconcile::SavedState;

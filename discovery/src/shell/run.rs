@@ -17,8 +17,7 @@ use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
-use tombolo_daemon::supervise::{SuperviseError, Supervisor, TaskResult};
-use tombolo_daemon::uds::UdsError;
+use tombolo_daemon::supervise::{Supervisor, TaskResult};
 use tombolo_wire::local::{
     ClusterSite, FileLayout, LinksFeed, ListenersFeed, PodServer, Sidecars, VIEW_PATH,
 };
@@ -33,6 +32,7 @@ use super::background::{
 use super::caller_reports::{self, CallerReporter};
 use super::directory::{Directory, POLICIES_FILE};
 use super::drain_reports::DrainReporter;
+use super::error::Error;
 use super::identity::{self, ClusterIdentity, Membership};
 use super::key_sets::{self, KEYS_FILE, KeyFetcher, KeyServer};
 use super::known_brokers::known_brokers;
@@ -51,24 +51,6 @@ use crate::reconcile::{Reconciler, Setup};
 /// Capacity of the queue from the broker session to the agent's loop. A full sync of a large clusterset has more messages; the
 /// session then stops reading, so the broker slows down.
 const INBOX: usize = 1_024;
-
-/// Why the agent cannot start, or why it stopped.
-#[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each variant's message is its documentation")]
-pub enum Error {
-    #[error(transparent)]
-    Identity(#[from] identity::Error),
-    #[error("cannot use {path}: {source}; check its owner, its mode and free space", path = path.display())]
-    Disk { path: PathBuf, source: std::io::Error },
-    #[error("{path} cannot be read ({reason}); it stores assigned addresses or export UIDs: restore it from a backup, or move it away to assign new ones", path = path.display())]
-    Damaged { path: PathBuf, reason: String },
-    #[error("admin server: {0}")]
-    Admin(std::io::Error),
-    #[error(transparent)]
-    Socket(#[from] UdsError),
-    #[error(transparent)]
-    Died(#[from] SuperviseError),
-}
 
 /// Runs the agent of one cluster until the drain requested by `requested` is complete.
 ///

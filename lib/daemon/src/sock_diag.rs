@@ -100,7 +100,11 @@ fn socket_id(local: SocketAddr, peer: SocketAddr) -> SocketId {
 
 fn request(kind: u16, socket_id: SocketId) -> Vec<u8> {
     let request = SockDiagMessage::InetRequest(InetRequest {
-        family: if socket_id.destination_address.is_ipv4() { AF_INET } else { AF_INET6 },
+        family: if socket_id.destination_address.is_ipv4() {
+            AF_INET
+        } else {
+            AF_INET6
+        },
         protocol: IPPROTO_TCP,
         extensions: ExtensionFlags::INFO,
         states: StateFlags::all(),

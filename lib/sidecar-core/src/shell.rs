@@ -6,6 +6,7 @@ pub mod drills;
 mod gateways;
 mod links;
 pub mod member;
+mod parts;
 mod reports;
 mod saturation;
 pub mod tap;

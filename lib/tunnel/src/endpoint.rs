@@ -241,7 +241,11 @@ impl Endpoint {
         expect: &'a ClusterId,
         transport: TransportChoice,
     ) -> BoxFuture<'a, Result<Tunnel, DialError>> {
-        Box::pin(dial::dial(&self.inner, address, expect, transport))
+        match transport {
+            TransportChoice::Quic => Box::pin(dial::dial_over(&self.inner, address, expect, Transport::Quic)),
+            TransportChoice::H2 => Box::pin(dial::dial_over(&self.inner, address, expect, Transport::H2)),
+            TransportChoice::Auto => Box::pin(fallback::dial(&self.inner, address, expect)),
+        }
     }
 
     /// Cuts the paths to these clusters, or to all peers, in both directions. Packets are dropped silently:

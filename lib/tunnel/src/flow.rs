@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::flow_table::{FlowState, PathChange, Side};
 use crate::metrics::{Direction, ResetReason};
-use crate::shell::carrier::Stream;
+use crate::shell::halves::Stream;
 use crate::shell::halves::{RecvHalf, SendHalf};
 use crate::tunnel_state::TunnelState;
 

@@ -7,7 +7,7 @@ use tombolo_trust::bundle::{certs_to_pem, request_to_pem};
 use tombolo_trust::{cert, chain};
 use tombolo_wire::v1;
 
-use super::sources;
+use super::sources::{self, signing_request};
 use crate::args::{Format, InstallChain};
 use crate::operator::BrokerConnector;
 use crate::operator::external::{certificates, reply};
@@ -64,16 +64,6 @@ pub(super) async fn request(connector: &BrokerConnector, format: Format) -> Resu
         format,
         "request",
         request_to_pem(&signing_request(connector).await?.csr),
-    )
-}
-
-pub(super) async fn signing_request(connector: &BrokerConnector) -> Result<v1::RequestChainReply> {
-    reply(
-        connector
-            .connect()
-            .await?
-            .request_chain(v1::RequestChainRequest {})
-            .await,
     )
 }
 

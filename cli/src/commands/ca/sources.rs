@@ -11,11 +11,11 @@ use tombolo_install::shell::cluster::Cluster;
 use tombolo_trust::bundle::{keys_from_pem, request_to_pem};
 use tombolo_trust::issue::certify;
 use tombolo_trust::{CertificateDer, Serial, saved};
+use tombolo_wire::v1;
 
-use super::chain::signing_request;
 use crate::args::InstallChain;
 use crate::operator::BrokerConnector;
-use crate::operator::external::read_file;
+use crate::operator::external::{read_file, reply};
 
 /// The entries of a Secret with the signing key, and those with certificates. Istio also reads the names of cert-manager.
 const KEY_ENTRIES: [&str; 2] = ["ca-key.pem", "tls.key"];
@@ -104,4 +104,14 @@ fn add(all: &mut Certificates, file: &[u8], name: &str) -> Result<()> {
     all.retain(|known| !found.contains(known));
     all.extend(found);
     Ok(())
+}
+
+pub(super) async fn signing_request(connector: &BrokerConnector) -> Result<v1::RequestChainReply> {
+    reply(
+        connector
+            .connect()
+            .await?
+            .request_chain(v1::RequestChainRequest {})
+            .await,
+    )
 }

@@ -18,8 +18,8 @@ use tombolo_trust::CLOCK_SKEW_MAX;
 
 use super::Findings;
 use crate::args::Target;
-use crate::commands::status::findings::reported;
 use crate::commands::status::{group_status, services};
+use crate::finding::reported;
 use crate::operator::admin::is_ready;
 use crate::operator::listeners::ports;
 use crate::operator::local::{ObservedCluster, query_cluster};

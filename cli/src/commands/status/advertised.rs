@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use tombolo_clusterset::ClusterView;
 
-use super::findings::Finding;
+use crate::finding::Finding;
 
 pub(super) fn findings(members: &[&ClusterView]) -> Vec<Finding> {
     let finding = |member: &ClusterView, address: SocketAddr| {

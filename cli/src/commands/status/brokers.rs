@@ -4,7 +4,7 @@ use tombolo_broker::Profile;
 use tombolo_wire::v1;
 
 use super::Group;
-use super::findings::Finding;
+use crate::finding::Finding;
 use crate::output::format_duration;
 
 /// A write to the log that has taken this long hangs, milliseconds.

@@ -6,10 +6,10 @@ use tokio::time::timeout;
 use tombolo_trust::chain::EXPIRY_WARNING;
 
 use super::QUERY_TIMEOUT;
-use super::findings::Finding;
 use crate::args::Target;
 use crate::commands::ca::Chain;
 use crate::commands::trust::Domain;
+use crate::finding::Finding;
 use crate::operator::BrokerConnector;
 use crate::operator::external::external_trust;
 use crate::operator::view::now_unix_ms;

@@ -1,14 +1,14 @@
-//! The problems and warnings of `tombolo status`. Pure functions over the collected data.
+//! Finds the problems and warnings of `tombolo status`. Pure functions over the collected data.
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
 use tombolo_clusterset::{ClusterId, Lease, shortened_list};
 use tombolo_wire::v1;
 
 use super::{Broker, Group, ProcessInfo, advertised, pods, services};
+use crate::finding::{Finding, reported};
 use crate::operator::view::{BrokerFailure, From, View, now_unix_ms};
-use crate::output::{Tone, format_duration, paint};
+use crate::output::format_duration;
 
 /// An intermediate certificate is valid for 30 days and renewed after 15. Less than 7 days left means that
 /// renewals have failed for a week.
@@ -16,85 +16,6 @@ pub(crate) const CERTIFICATE_WARN_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Maximum number of clusters listed in one finding. Further ones are only counted.
 const NAMED_MAX: usize = 5;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
-    /// Something does not work.
-    Problem,
-    /// Everything works, but with less redundancy or security than it could.
-    Warning,
-}
-
-/// A problem or a warning.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Finding {
-    pub(crate) severity: Severity,
-    /// The cluster, broker or file with the problem.
-    pub(crate) about: String,
-    pub(crate) message: String,
-    /// What to do about it.
-    pub(crate) advice: String,
-}
-
-impl Finding {
-    pub(crate) fn problem(
-        about: impl Into<String>,
-        message: impl Into<String>,
-        advice: impl Into<String>,
-    ) -> Self {
-        Self {
-            severity: Severity::Problem,
-            about: about.into(),
-            message: message.into(),
-            advice: advice.into(),
-        }
-    }
-
-    pub(crate) fn warning(
-        about: impl Into<String>,
-        message: impl Into<String>,
-        advice: impl Into<String>,
-    ) -> Self {
-        Self {
-            severity: Severity::Warning,
-            about: about.into(),
-            message: message.into(),
-            advice: advice.into(),
-        }
-    }
-
-    pub(crate) fn is_problem(&self) -> bool {
-        self.severity == Severity::Problem
-    }
-
-    pub(crate) fn line(&self) -> String {
-        let word = match self.severity {
-            Severity::Problem => paint(Tone::Bad, "problem"),
-            Severity::Warning => paint(Tone::Warn, "warning"),
-        };
-        let advice = match self.advice.split_at_checked(1) {
-            _ if self.advice.is_empty() => String::new(),
-            Some((first, rest)) if self.message.ends_with('?') => format!(" {}{rest}", first.to_uppercase()),
-            _ => format!("; {}", self.advice),
-        };
-        format!("{word}: {}: {}{advice}", self.about, self.message).replace('\n', " ")
-    }
-}
-
-/// The findings for problems that the agent of `cluster` has reported.
-pub(crate) fn reported<'a>(
-    cluster: &'a str,
-    problems: &'a [v1::ClusterProblem],
-) -> impl Iterator<Item = Finding> + 'a {
-    problems.iter().map(move |problem| {
-        let finding = match problem.is_warning {
-            true => Finding::warning,
-            false => Finding::problem,
-        };
-        finding(cluster, problem.message.as_str(), problem.advice.as_str())
-    })
-}
 
 pub(super) fn of(
     view: &View,

@@ -6,7 +6,7 @@ use tombolo_clusterset::{LinkState, shortened_list};
 use tombolo_gateway::{LACKS_BBR, Transport};
 use tombolo_wire::convert::LinkReport;
 
-use super::findings::Finding;
+use crate::finding::Finding;
 use crate::operator::local::ObservedCluster;
 
 /// Most pods in one finding.

@@ -10,8 +10,8 @@ use tombolo_clusterset::policy::{
 use tombolo_clusterset::{Export, ServiceKey, shortened_list};
 use tombolo_wire::v1;
 
-use super::findings::{Finding, Severity};
 use crate::commands::get::is_partly_usable;
+use crate::finding::{Finding, Severity};
 use crate::operator::BrokerRecords;
 use crate::operator::listeners::FailedListener;
 use crate::operator::local::ObservedCluster;

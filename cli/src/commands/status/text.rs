@@ -4,11 +4,11 @@ use tombolo_clusterset::shortened_list;
 use tombolo_clusterset::steering::ALL_PERCENT;
 
 use super::drains::DrainedItem;
-use super::findings::Finding;
 use super::{ClusterStatus, Status};
 use crate::commands::get::{ClusterItem, lease_cell, state_cell, text_or_dash};
 use crate::commands::remainder::Remainder;
 use crate::commands::risks;
+use crate::finding::Finding;
 use crate::operator::view::{From, Source};
 use crate::output::{Tone, format_duration, paint, table};
 

@@ -1,52 +1,16 @@
 //! The state of a pod whose proxy the node agent runs.
 
-use k8s_openapi::api::core::v1::Pod;
-use tombolo_clusterset::node_mode::{ProxyStatus, STATUS_ANNOTATION};
-use tombolo_injection::parts::RULES;
+use tombolo_clusterset::node_mode::ProxyStatus;
 
 use super::State;
-use super::pod::Sidecar;
+use super::pod::NodeFacts;
 use super::request::Request;
 
 const UNREPORTED: &str = "waits for a node, or for the node agent that `tombolo join --node-mode` installs";
 const UNREQUESTED: &str = "is leaving the mesh, unless the value of the label tombolo.io/mesh is misspelt; if node mode was removed, replace the pod";
 const WITHOUT_INIT_CONTAINER: &str = "joined while running, so it is unprotected after a reboot until the node agent starts; replace the pod when convenient";
 
-/// What a pod without a sidecar container has of node mode.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NodeFacts {
-    /// What its node agent has reported.
-    pub status: Option<ProxyStatus>,
-    /// Whether its applications wait for the proxy when they start.
-    pub has_init_container: bool,
-}
-
 impl NodeFacts {
-    pub(super) fn read(pod: &Pod) -> Self {
-        let status = pod
-            .metadata
-            .annotations
-            .as_ref()
-            .and_then(|all| all.get(STATUS_ANNOTATION));
-        let mut init_containers = pod
-            .spec
-            .iter()
-            .flat_map(|spec| spec.init_containers.iter().flatten());
-
-        Self {
-            status: status.and_then(|status| serde_json::from_str(status).ok()),
-            has_init_container: init_containers.any(|container| container.name == RULES),
-        }
-    }
-
-    pub(super) fn proxy(&self) -> Option<Sidecar> {
-        let status = self.status.as_ref()?;
-        Some(Sidecar {
-            version: status.label()?.to_owned(),
-            waits_for: status.problem().map(str::to_owned),
-        })
-    }
-
     pub(super) fn describe(&self, request: Request) -> (State, String) {
         // The owner of a pod can write its annotation.
         let printable = |text: &str| text.replace(char::is_control, " ");

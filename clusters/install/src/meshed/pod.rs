@@ -8,10 +8,10 @@ use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::{
     EXCLUDE_INBOUND_PORTS, EXCLUDE_OUTBOUND_PORTS, EXCLUDE_OUTBOUND_RANGES, PodSetting, SIDECAR_LABEL,
 };
+use tombolo_clusterset::node_mode::{ProxyStatus, STATUS_ANNOTATION};
 use tombolo_injection::parts::RULES;
 
-use super::node_mode::NodeFacts;
-use super::probes::{self, HttpProbe};
+use super::http_probe::{self, HttpProbe};
 use crate::istio;
 use crate::objects::SIDECAR;
 use crate::pod_state::{PodState, pod_state};
@@ -56,6 +56,42 @@ pub struct Exclusions {
     pub outbound_ports: String,
     /// Addresses of others.
     pub outbound_ranges: String,
+}
+
+/// What a pod without a sidecar container has of node mode.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeFacts {
+    /// What its node agent has reported.
+    pub status: Option<ProxyStatus>,
+    /// Whether its applications wait for the proxy when they start.
+    pub has_init_container: bool,
+}
+
+impl NodeFacts {
+    fn read(pod: &Pod) -> Self {
+        let status = pod
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(STATUS_ANNOTATION));
+        let mut init_containers = pod
+            .spec
+            .iter()
+            .flat_map(|spec| spec.init_containers.iter().flatten());
+
+        Self {
+            status: status.and_then(|status| serde_json::from_str(status).ok()),
+            has_init_container: init_containers.any(|container| container.name == RULES),
+        }
+    }
+
+    fn proxy(&self) -> Option<Sidecar> {
+        let status = self.status.as_ref()?;
+        Some(Sidecar {
+            version: status.label()?.to_owned(),
+            waits_for: status.problem().map(str::to_owned),
+        })
+    }
 }
 
 /// The sidecar of a pod.
@@ -113,7 +149,7 @@ impl PodFacts {
             ports: ports
                 .filter_map(|port| u16::try_from(port.container_port).ok())
                 .collect(),
-            probes: probes::of(spec),
+            probes: http_probe::of(spec),
             is_ready: pod_state(pod) == PodState::Ready,
             excluded: Exclusions {
                 inbound_ports: annotation(EXCLUDE_INBOUND_PORTS).unwrap_or_default(),

@@ -1,9 +1,9 @@
 //! Requests of the kubelet that sidecars before 0.5 refuse under strict mTLS: those with HTTPS, and those after a redirect.
 
-use k8s_openapi::api::core::v1::{Container, Event, HTTPGetAction, PodSpec};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use k8s_openapi::api::core::v1::Event;
 use tombolo_clusterset::mesh::EXCLUDE_INBOUND_PORTS;
 
+use super::http_probe::HttpProbe;
 use super::modes::{Mtls, PortMode};
 use super::pod::PodFacts;
 use crate::versions::Release;
@@ -14,17 +14,6 @@ const ANSWERS_ALL_SINCE: Release = Release::new(0, 5, 0);
 /// Reason of the kubelet's events about failed probes.
 pub const EVENT_REASON: &str = "Unhealthy";
 
-/// A probe or hook of type `httpGet`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HttpProbe {
-    /// Name of its container.
-    container: String,
-    /// The field of the container, such as `readinessProbe`.
-    field: &'static str,
-    pub(super) port: u16,
-    is_https: bool,
-}
-
 /// What is to say about the probes of a pod, each as a sentence.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Review {
@@ -32,58 +21,6 @@ pub(super) struct Review {
     pub(super) failing: Vec<String>,
     /// Probes that will fail once mTLS is strict.
     pub(super) at_risk: Vec<String>,
-}
-
-/// The probes and hooks that the kubelet sends to the pod itself.
-pub(super) fn of(spec: &PodSpec) -> Vec<HttpProbe> {
-    let containers = spec
-        .containers
-        .iter()
-        .chain(spec.init_containers.iter().flatten());
-    containers.flat_map(of_container).collect()
-}
-
-fn of_container(container: &Container) -> impl Iterator<Item = HttpProbe> {
-    let hooks = container.lifecycle.as_ref();
-    let probes = [
-        ("startupProbe", &container.startup_probe),
-        ("livenessProbe", &container.liveness_probe),
-        ("readinessProbe", &container.readiness_probe),
-    ];
-    let hooks = [
-        (
-            "postStart",
-            hooks.and_then(|hooks| hooks.post_start.as_ref()?.http_get.as_ref()),
-        ),
-        (
-            "preStop",
-            hooks.and_then(|hooks| hooks.pre_stop.as_ref()?.http_get.as_ref()),
-        ),
-    ];
-    let probes =
-        probes.map(|(field, probe)| (field, probe.as_ref().and_then(|probe| probe.http_get.as_ref())));
-    probes.into_iter().chain(hooks).filter_map(|(field, request)| {
-        let request = request.filter(|request| request.host.as_deref().is_none_or(str::is_empty))?;
-        Some(HttpProbe {
-            container: container.name.clone(),
-            field,
-            port: port(container, request)?,
-            is_https: request.scheme.as_deref() == Some("HTTPS"),
-        })
-    })
-}
-
-fn port(container: &Container, request: &HTTPGetAction) -> Option<u16> {
-    let number = match &request.port {
-        IntOrString::Int(number) => *number,
-        IntOrString::String(name) => {
-            let mut ports = container.ports.iter().flatten();
-            ports
-                .find(|port| port.name.as_ref() == Some(name))?
-                .container_port
-        }
-    };
-    u16::try_from(number).ok()
 }
 
 /// Reviews the probes of `pod`, whose ports have `modes`. `events` are those of its namespace with [`EVENT_REASON`].

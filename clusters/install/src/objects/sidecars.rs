@@ -139,7 +139,12 @@ impl Group {
 /// What adds a sidecar to pods: a webhook with this key, or a policy with its bindings.
 pub(super) fn mutating(injection: &Injection<'_>, webhook: Option<&WebhookKey>) -> Vec<Object> {
     if let Some(key) = webhook {
-        return vec![webhook::configuration(injection, key)];
+        let of_node_mode = injection.node_mode.then(|| node_mode::webhooks(injection, key));
+        return vec![webhook::configuration(
+            injection,
+            key,
+            of_node_mode.into_iter().flatten(),
+        )];
     }
     let bindings = injection.groups().map(|group| mutating_binding(injection, group));
     let of_node_mode = node_mode::policy(injection)

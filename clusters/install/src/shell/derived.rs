@@ -158,7 +158,7 @@ async fn clear_conditions(cluster: &Cluster) -> Result<usize, Error> {
 
 /// Waits until no import in `peer` lists the cluster `leaver`.
 pub(crate) async fn wait_until_unused(peer: &Cluster, leaver: &ClusterId) -> Result<(), Error> {
-    let mut events = pin!(watcher(super::leave::imports(peer), watcher::Config::default()).default_backoff());
+    let mut events = pin!(watcher(imports(peer), watcher::Config::default()).default_backoff());
     let mut listing_imports = BTreeSet::new();
     let mut complete = false;
     while let Some(event) = events.next().await {
@@ -201,4 +201,9 @@ fn lists_cluster(import: &ServiceImport, leaver: &ClusterId) -> bool {
         .unwrap_or_default()
         .iter()
         .any(|entry| entry.cluster == leaver.as_str())
+}
+
+/// The ServiceImports of a cluster.
+pub(crate) fn imports(cluster: &Cluster) -> Api<ServiceImport> {
+    Api::all(cluster.watching())
 }

@@ -518,8 +518,3 @@ async fn is_kept(cluster: &Cluster, definition: &Object, progress: &mut dyn Prog
     }
     Ok(is_used)
 }
-
-/// The ServiceImports of a cluster.
-pub(crate) fn imports(cluster: &Cluster) -> Api<ServiceImport> {
-    Api::all(cluster.watching())
-}

@@ -3,7 +3,7 @@
 use kube::api::ListParams;
 
 use super::cluster::Cluster;
-use super::leave::imports;
+use super::derived::imports;
 use super::list;
 use crate::preflight::Finding;
 use crate::upgrade_imports::{SINCE, balanced_requests, name_if_balanced};

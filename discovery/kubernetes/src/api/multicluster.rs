@@ -45,11 +45,11 @@ pub struct ServiceExport {
 pub struct ServiceExportSpec {
     /// Labels that the imports get.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::string_map")]
+    #[schemars(schema_with = "super::schema::string_map")]
     pub exported_labels: Option<BTreeMap<String, String>>,
     /// Annotations that the imports get.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::string_map")]
+    #[schemars(schema_with = "super::schema::string_map")]
     pub exported_annotations: Option<BTreeMap<String, String>>,
 }
 
@@ -58,7 +58,7 @@ pub struct ServiceExportSpec {
 pub struct ServiceExportStatus {
     /// Valid, Ready and Conflict.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "super::crds::conditions")]
+    #[schemars(schema_with = "super::schema::conditions")]
     pub conditions: Vec<Condition>,
 }
 
@@ -96,7 +96,7 @@ pub struct ServiceImport {
 #[serde(rename_all = "camelCase")]
 pub struct ServiceImportSpec {
     /// Ports of the clusterset IP.
-    #[schemars(schema_with = "super::crds::atomic_list::<ImportPort>")]
+    #[schemars(schema_with = "super::schema::atomic_list::<ImportPort>")]
     pub ports: Vec<ImportPort>,
     /// The clusterset IPs, in the order of `ipFamilies`. None when the import is headless.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -108,11 +108,11 @@ pub struct ServiceImportSpec {
     pub import_type: String,
     /// ClientIP or None.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::text")]
+    #[schemars(schema_with = "super::schema::text")]
     pub session_affinity: Option<String>,
     /// How ClientIP affinity works.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::required::<SessionAffinityConfig>")]
+    #[schemars(schema_with = "super::schema::required::<SessionAffinityConfig>")]
     pub session_affinity_config: Option<SessionAffinityConfig>,
     /// The families of this import.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -120,11 +120,11 @@ pub struct ServiceImportSpec {
     pub ip_families: Vec<String>,
     /// Cluster, or Local: only to endpoints on the client's own node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::text")]
+    #[schemars(schema_with = "super::schema::text")]
     pub internal_traffic_policy: Option<String>,
     /// A preference among endpoints, PreferClose for example.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::text")]
+    #[schemars(schema_with = "super::schema::text")]
     pub traffic_distribution: Option<String>,
 }
 
@@ -134,15 +134,15 @@ pub struct ServiceImportSpec {
 pub struct ImportPort {
     /// Its name, unique within the import; none counts as a name too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::text")]
+    #[schemars(schema_with = "super::schema::text")]
     pub name: Option<String>,
     /// TCP, UDP or SCTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::text")]
+    #[schemars(schema_with = "super::schema::text")]
     pub protocol: Option<String>,
     /// What is spoken on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::text")]
+    #[schemars(schema_with = "super::schema::text")]
     pub app_protocol: Option<String>,
     /// Its number.
     pub port: i32,
@@ -153,7 +153,7 @@ pub struct ImportPort {
 pub struct SessionAffinityConfig {
     /// Of ClientIP.
     #[serde(rename = "clientIP", default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::required::<ClientIpConfig>")]
+    #[schemars(schema_with = "super::schema::required::<ClientIpConfig>")]
     pub client_ip: Option<ClientIpConfig>,
 }
 
@@ -163,7 +163,7 @@ pub struct SessionAffinityConfig {
 pub struct ClientIpConfig {
     /// How long a client sticks to its endpoint, seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "super::crds::required::<i32>")]
+    #[schemars(schema_with = "super::schema::required::<i32>")]
     pub timeout_seconds: Option<i32>,
 }
 
@@ -172,11 +172,11 @@ pub struct ClientIpConfig {
 pub struct ServiceImportStatus {
     /// The clusters that offer it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "super::crds::clusters")]
+    #[schemars(schema_with = "super::schema::clusters::<ClusterStatus>")]
     pub clusters: Vec<ClusterStatus>,
     /// Ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "super::crds::conditions")]
+    #[schemars(schema_with = "super::schema::conditions")]
     pub conditions: Vec<Condition>,
     /// Whether EndpointSlices exist for this import: Present or Absent.
     #[serde(

@@ -7,7 +7,7 @@ use tombolo_traffic::Kind;
 use tombolo_traffic_api::kinds;
 use tombolo_traffic_api::schema::{Effect, Field, Shape};
 
-use super::crds::conditions;
+use super::schema::conditions;
 
 /// The definition of a kind, with its file name in `clusters/crds/`.
 pub(super) fn definition(kind: Kind) -> (&'static str, CustomResourceDefinition) {

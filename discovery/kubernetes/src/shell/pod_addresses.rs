@@ -18,7 +18,7 @@ use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::at;
 use tombolo_discovery::manifest::PodManifest;
 
-use super::watches::WATCH_SECONDS;
+use super::watches::{PODS_WITH_ADDRESS, WATCH_SECONDS};
 
 /// First and longest delay before the pods are listed again. A list is expensive for the API server.
 const RETRY_BASE: Duration = Duration::from_secs(1);
@@ -26,9 +26,6 @@ const RETRY_MAX: Duration = Duration::from_secs(15);
 
 /// Pods in one page of a list. The API server sends whole pods, each of about 10 KB.
 pub(super) const PAGE_SIZE: u32 = 250;
-
-/// The pods that can have an address.
-pub(super) const SELECTOR: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
 
 /// The fields of a pod that are kept. The environment of its containers is not among them.
 #[derive(Debug, Clone, Deserialize)]
@@ -75,7 +72,7 @@ pub(super) async fn follow(client: Client, table: watch::Sender<Option<PodTable>
     let config = watcher::Config::default()
         .timeout(WATCH_SECONDS)
         .page_size(PAGE_SIZE)
-        .fields(SELECTOR);
+        .fields(PODS_WITH_ADDRESS);
     let mut pause = Duration::ZERO;
     loop {
         let mut events = pin!(watcher(Api::<Pod>::all(client.clone()), config.clone()));

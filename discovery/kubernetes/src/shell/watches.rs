@@ -21,7 +21,6 @@ use tombolo_clusterset::node_mode::STATUS_ANNOTATION;
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
 
-use super::pod_addresses::SELECTOR;
 use crate::api::plural;
 use crate::api::well_known::{IDENTITY_SECRET, RELEASED_PORTS};
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport};
@@ -41,6 +40,9 @@ const MISSING_RETRY: Duration = Duration::from_secs(10);
 /// is noticed within the timeout plus five seconds. With the default of about five minutes, the agent would work with
 /// outdated objects for that long.
 pub const WATCH_SECONDS: u32 = 45;
+
+/// Selects the pods that can have an address.
+pub(super) const PODS_WITH_ADDRESS: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
 
 /// Maximum number of watch messages that wait for the controller. Beyond that, the watches stop reading.
 pub(super) const QUEUE_MAX: usize = 1_024;
@@ -148,11 +150,12 @@ pub(super) fn start(
         let event = event.modify(keep_labels);
         WatchMessage::Event(Observation::PodLabels(Box::new(event)))
     };
-    tasks.spawn(
-        optional
-            .clone()
-            .run("pod-labels", pod_labels, all.clone().fields(SELECTOR), wrap),
-    );
+    tasks.spawn(optional.clone().run(
+        "pod-labels",
+        pod_labels,
+        all.clone().fields(PODS_WITH_ADDRESS),
+        wrap,
+    ));
     let sidecars = Api::<PartialObjectMeta<Pod>>::all(new_client());
     let running = all.clone().labels(SIDECAR_LABEL).fields("status.phase=Running");
     let wrap = |event: Event<PartialObjectMeta<Pod>>| {

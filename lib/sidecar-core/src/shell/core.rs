@@ -30,6 +30,7 @@ use tombolo_tunnel::{
 use tombolo_wire::local::{ClusterSite, DrillFeed, LinksFeed, SnapshotFeed};
 
 use super::gateways::Gateways;
+use super::parts::Parts;
 use super::saturation::Saturation;
 use super::{drills, links, tap, tcp_probes};
 use crate::Error;
@@ -290,14 +291,6 @@ impl Core {
     }
 }
 
-/// The parts that the admin server reports.
-#[derive(Debug)]
-pub(super) struct Parts {
-    pub(super) proxy: Arc<Outbound>,
-    links: watch::Receiver<Arc<Links>>,
-    pool: Pool,
-}
-
 pub async fn listen(what: &'static str, address: SocketAddr, seams: &Seams) -> Result<Listener, Error> {
     seams
         .network
@@ -328,43 +321,9 @@ fn state(setup: &Setup, feeds: &Feeds, parts: Option<&Parts>, listeners: Option<
         "disconnected_seconds": feeds.snapshots.disconnected_for().map(|time| time.as_secs()),
         "unchanged_seconds": feeds.snapshots.unchanged_for().map(|time| time.as_secs()),
         "drill": feeds.drills.current().map(|running| format!("{:?}", running.drill.kind)),
-        "links": parts.map(links),
-        "gateways": parts.map(paths),
+        "links": parts.map(Parts::links),
+        "gateways": parts.map(Parts::paths),
         "listeners": listeners.map(listen::report),
-        "ejected": parts.map(ejected),
+        "ejected": parts.map(Parts::ejected),
     })
-}
-
-fn links(parts: &Parts) -> Value {
-    let links = parts.links.borrow();
-    let links = links.iter().map(|(cluster, link)| {
-        let rtt_ms = link.rtt.map(|rtt| rtt.as_secs_f64() * 1000.0);
-        (
-            cluster.to_string(),
-            json!({ "state": link.state.as_str(), "rtt_ms": rtt_ms }),
-        )
-    });
-    Value::Object(links.collect())
-}
-
-fn paths(parts: &Parts) -> Value {
-    let view = parts.pool.view();
-    let paths = view.clusters.iter().flat_map(|(cluster, link)| {
-        link.addresses.iter().map(move |path| {
-            json!({
-                "cluster": cluster,
-                "address": path.address,
-                "phase": path.phase,
-                "link": path.state.as_str(),
-                "reason": path.reason,
-            })
-        })
-    });
-
-    paths.collect()
-}
-
-fn ejected(parts: &Parts) -> Value {
-    let endpoint = |(cluster, address)| json!({ "cluster": cluster, "endpoint": address });
-    parts.proxy.upstream.ejected().into_iter().map(endpoint).collect()
 }

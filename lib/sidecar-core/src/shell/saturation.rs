@@ -8,7 +8,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
-use super::core::Parts;
+use super::parts::Parts;
 use crate::metrics::SERVICES_LABELLED_MAX;
 
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Translates each supported kind into the model.
 
 pub mod access;
+pub(crate) mod access_fields;
 pub(crate) mod access_policy;
 pub(crate) mod authorization_policy;
 pub mod destination_rule;

@@ -230,7 +230,7 @@ impl Policies {
     /// RequestAuthentications of the root namespace come last.
     fn token_policies(&self) -> impl Iterator<Item = &Arc<TokenPolicy>> {
         let is_mesh_wide = |name: &ObjectName| {
-            name.kind == Kind::RequestAuthentication && kinds::access::is_root(&name.namespace)
+            name.kind == Kind::RequestAuthentication && kinds::access_fields::is_root(&name.namespace)
         };
         let all = || self.tokens.iter().map(|(_, policy)| policy);
 

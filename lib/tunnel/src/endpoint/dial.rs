@@ -1,8 +1,7 @@
-//! Dials a gateway.
+//! Dials a gateway over one transport.
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,8 +13,8 @@ use tokio_rustls::TlsConnector;
 use tombolo_clusterset::ClusterId;
 use tombolo_trust::Permit;
 
-use super::{Inner, TransportChoice, fallback};
-use crate::limits::{DIAL_TIMEOUT, FlowControl, HEAD_START, TCP_HANDSHAKE_WAIT};
+use super::Inner;
+use crate::limits::{DIAL_TIMEOUT, FlowControl};
 use crate::metrics::{Direction, Transport};
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::{CutStream, canonical};
@@ -68,12 +67,12 @@ fn protocol(transport: Transport) -> &'static str {
 
 impl DialError {
     /// `other` if the peer has answered there.
-    fn or_answer(self, other: Self) -> Self {
+    pub(super) fn or_answer(self, other: Self) -> Self {
         if other.is_no_answer() { self } else { other }
     }
 
     /// Whether nothing answered, so that another transport may work.
-    fn is_no_answer(&self) -> bool {
+    pub(super) fn is_no_answer(&self) -> bool {
         match self {
             Self::Timeout { .. } => true,
             Self::Failed { source, .. } => matches!(
@@ -92,73 +91,6 @@ impl DialError {
     }
 }
 
-pub(super) async fn dial(
-    inner: &Arc<Inner>,
-    address: SocketAddr,
-    expect: &ClusterId,
-    transport: TransportChoice,
-) -> Result<Tunnel, DialError> {
-    match transport {
-        TransportChoice::Quic => dial_over(inner, address, expect, Transport::Quic).await,
-        TransportChoice::H2 => dial_over(inner, address, expect, Transport::H2).await,
-        TransportChoice::Auto => dial_auto(inner, address, expect).await,
-    }
-}
-
-/// Dials over TCP, and after a delay also over QUIC. If the peer answers over TCP, that result is final.
-async fn dial_auto(inner: &Arc<Inner>, address: SocketAddr, expect: &ClusterId) -> Result<Tunnel, DialError> {
-    let is_accepted = AtomicBool::new(false);
-    let mut tcp = pin!(open_in_time(inner, address, expect, Transport::H2, &is_accepted));
-    let mut quic = pin!(dial_over(inner, address, expect, Transport::Quic));
-
-    let delayed = async {
-        if !inner.fallbacks.contains(address) && hears_tcp(inner, address).is_none() {
-            sleep(HEAD_START).await;
-        }
-        // While other tunnels show that TCP passes, this handshake has only lost a packet.
-        while hears_tcp(inner, address) == Some(true) {
-            sleep(inner.profile.ping_interval).await;
-        }
-        quic.as_mut().await
-    };
-
-    let fallback = tokio::select! {
-        result = &mut tcp => match result {
-            Err(error) if error.is_no_answer() => quic.await.map_err(|other| error.or_answer(other))?,
-            answer => return answer,
-        },
-        result = delayed => {
-            let Ok(fallback) = result else { return tcp.await };
-
-            // TCP needs one round trip more, which exceeds its head start on a long path.
-            if is_accepted.load(Ordering::Relaxed)
-                && let Ok(Ok(tunnel)) = timeout(TCP_HANDSHAKE_WAIT, tcp).await
-            {
-                fallback.retire("TCP answers too");
-                return Ok(tunnel);
-            }
-            fallback
-        }
-    };
-
-    fallback::record(inner, address, &fallback);
-    Ok(fallback)
-}
-
-/// Whether no TCP tunnel to `address` is silent. An idle one shows nothing by itself. None without such tunnels.
-fn hears_tcp(inner: &Inner, address: SocketAddr) -> Option<bool> {
-    let is_alike = |tunnel: &&Tunnel| {
-        (tunnel.transport(), tunnel.direction()) == (Transport::H2, Direction::Outbound)
-            && canonical(tunnel.remote_addr()) == canonical(address)
-            && tunnel.is_usable()
-    };
-    let tunnels = inner.tunnels.lock();
-
-    let mut alike = tunnels.values().filter(is_alike).peekable();
-    alike.peek()?;
-    Some(alike.all(|tunnel| !tunnel.is_silent()))
-}
-
 /// Dials over one transport, with a timeout.
 pub(super) async fn dial_over(
     inner: &Arc<Inner>,
@@ -170,7 +102,7 @@ pub(super) async fn dial_over(
 }
 
 /// Sets `is_accepted` when there is a TCP connection.
-async fn open_in_time(
+pub(super) async fn open_in_time(
     inner: &Arc<Inner>,
     address: SocketAddr,
     expect: &ClusterId,

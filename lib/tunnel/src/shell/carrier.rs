@@ -11,7 +11,7 @@ use quinn::{SendDatagramError, VarInt};
 
 use super::cut::canonical;
 use super::h2::H2Carrier;
-use super::halves::{RecvHalf, SendHalf};
+use super::halves::Stream;
 use super::quic::{QuicSocket, acknowledged};
 use crate::limits::FlowControl;
 use crate::metrics::Transport;
@@ -19,9 +19,6 @@ use crate::turns::Turns;
 
 /// The QUIC close code of a normal end. The reason is sent as text.
 const CLOSED: VarInt = VarInt::from_u32(0);
-
-/// Both halves of a stream.
-pub(crate) type Stream = (SendHalf, RecvHalf);
 
 #[derive(Debug)]
 pub(crate) enum Carrier {

@@ -30,9 +30,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tombolo_daemon::seam::net::Acknowledgements;
 
-use super::carrier::Stream;
 use super::cut::CutStream;
 use super::gathered::Gathered;
+use super::halves::Stream;
 use super::halves::{RecvHalf, SendHalf, h2_error};
 use super::hold::Hold;
 use super::paced::{BatchSize, BbrRefusal, PacedStream, SocketAddresses};

@@ -24,6 +24,9 @@ const RESET: VarInt = VarInt::from_u32(1);
 /// Read size while a frame is incomplete, bytes.
 const FRAME_READ: usize = 2048;
 
+/// Both halves of a stream.
+pub(crate) type Stream = (SendHalf, RecvHalf);
+
 /// Why no frame could be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameReadError {

@@ -200,11 +200,10 @@ const PROXY: &[&str] = &[
 ];
 
 #[test]
-fn the_top_level_modules_of_each_crate_import_in_one_direction() {
+fn the_modules_of_each_crate_import_in_one_direction() {
     let mut checked = 0;
     for folder in product_folders() {
-        let mut imports = imports::between_siblings(&repository().join(&folder).join("src"));
-        imports.retain(|(from, _)| from.len() == 1);
+        let imports = imports::between_siblings(&repository().join(&folder).join("src"));
         checked += imports.len();
 
         let cycles = imports::in_cycles(imports);
@@ -217,7 +216,7 @@ fn the_top_level_modules_of_each_crate_import_in_one_direction() {
 }
 
 #[test]
-fn all_modules_of_the_proxy_import_in_one_direction() {
+fn the_modules_of_the_proxy_keep_their_layers() {
     let imports = imports::between_siblings(&repository().join("lib/proxy/src"));
     assert!(imports.len() > 100, "the imports were found: {imports:?}");
 
@@ -225,9 +224,6 @@ fn all_modules_of_the_proxy_import_in_one_direction() {
     for (from, to) in imports.iter().filter(|(from, _)| from.len() == 1) {
         assert!(layer(&from[0]) < layer(&to[0]), "{from:?} may not import {to:?}");
     }
-
-    let cycles = imports::in_cycles(imports);
-    assert!(cycles.is_empty(), "these imports form a cycle: {cycles:?}");
 }
 
 fn product_folders() -> impl Iterator<Item = String> {

@@ -10,8 +10,7 @@ use tombolo_clusterset::mesh::{MESH_SERVICE, WEBHOOK_PORT};
 use tombolo_injection::review::PATH;
 
 use super::{
-    Group, Injection, POLICY, condition, has_sidecar_of_istio, mutating_selectors, new_pods, node_mode,
-    object,
+    Group, Injection, POLICY, condition, has_sidecar_of_istio, mutating_selectors, new_pods, object,
 };
 use crate::certificate::{CERTIFICATE_KEY, PRIVATE_KEY, WebhookCertificate, WebhookKey};
 use crate::objects::{Object, meta};
@@ -37,16 +36,18 @@ pub(crate) fn secret(namespace: &str, certificate: &WebhookCertificate) -> Objec
     })
 }
 
-pub(super) fn configuration(injection: &Injection<'_>, key: &WebhookKey) -> Object {
+/// The webhooks that add sidecars, and the `further` ones.
+pub(super) fn configuration(
+    injection: &Injection<'_>,
+    key: &WebhookKey,
+    further: impl Iterator<Item = Value>,
+) -> Object {
     let webhooks = injection.groups().map(|group| webhook(group, injection, key));
-    let of_node_mode = node_mode::webhooks(injection, key)
-        .into_iter()
-        .filter(|_| injection.node_mode);
     let mut configuration = object(
         "MutatingWebhookConfiguration",
         POLICY,
         "webhooks",
-        webhooks.chain(of_node_mode).collect(),
+        webhooks.chain(further).collect(),
     );
     // AKS would otherwise change the selectors after each write. They leave out its own namespaces anyway.
     configuration.value["metadata"]["labels"]["admissions.enforcer/disabled"] = "true".into();

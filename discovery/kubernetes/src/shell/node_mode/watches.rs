@@ -15,8 +15,8 @@ use tombolo_clusterset::mesh::MESH_LABEL;
 use tombolo_clusterset::node_mode::{NamespaceState, NodePod, RELEASE_ANNOTATION};
 
 use crate::node_mode::{Namespaces, NodeTable, PodsByNode};
-use crate::shell::pod_addresses::{PAGE_SIZE, SELECTOR};
-use crate::shell::watches::WATCH_SECONDS;
+use crate::shell::pod_addresses::PAGE_SIZE;
+use crate::shell::watches::{PODS_WITH_ADDRESS, WATCH_SECONDS};
 
 pub(super) async fn pods(client: &Client, table: &watch::Sender<NodeTable>) {
     let mut listed = PodsByNode::new();
@@ -24,7 +24,7 @@ pub(super) async fn pods(client: &Client, table: &watch::Sender<NodeTable>) {
         table.send_if_modified(|table| table.pods.as_mut().is_some_and(|pods| set_pod(pods, pod, exists)))
     };
 
-    let config = Config::default().fields(SELECTOR);
+    let config = Config::default().fields(PODS_WITH_ADDRESS);
     follow(
         client,
         ApiResource::erase::<Pod>(&()),

@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
-use percent_encoding::{AsciiSet, percent_encode};
 use memchr::memmem;
+use percent_encoding::{AsciiSet, percent_encode};
 
 use crate::codec::message::{Headers, Length, Parts, RequestHead, ResponseHead};
 

@@ -14,7 +14,7 @@ use tombolo_traffic::mtls::{Covers, ModeRule, MtlsMode};
 use tombolo_traffic::name::ROOT_NAMESPACE;
 use tombolo_traffic::server::Server;
 
-use super::access::{is_trial, listed, texts};
+use super::access_fields::{is_trial, listed, texts};
 use super::{edge_target, spec};
 use crate::finding::Findings;
 use crate::object::Object;

@@ -7,7 +7,7 @@ use tombolo_clusterset::Namespace;
 use tombolo_traffic::access::{Action, Condition, Policy, Rule};
 
 use self::attributes::{Attribute, Compared, OPERATION, SOURCE};
-use super::access::{is_trial, listed, texts};
+use super::access_fields::{is_trial, listed, texts};
 use super::selection::{SELECTOR, Selection, TARGET};
 use super::spec;
 use crate::finding::Findings;

@@ -10,7 +10,8 @@ use tombolo_traffic::Kind;
 use tombolo_traffic::egress::EgressMode;
 use tombolo_traffic::name::ROOT_NAMESPACE;
 
-use super::access::{is_root, is_trial, problems};
+use super::access::problems;
+use super::access_fields::{is_root, is_trial};
 use super::lenient;
 use crate::finding::Findings;
 use crate::object::Object;

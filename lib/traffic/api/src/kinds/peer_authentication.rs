@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tombolo_traffic::mtls::{Covers, ModeRule, MtlsMode};
 
-use super::access::everything;
+use super::access_fields::everything;
 use super::spec;
 use crate::finding::Findings;
 use crate::object::Object;

@@ -8,7 +8,7 @@ use tombolo_traffic::gateway::GATEWAY_LABEL;
 use tombolo_traffic::mtls::{Covers, EdgeTarget};
 use tombolo_traffic::{Kind, ObjectName};
 
-use super::access::{everything, is_root};
+use super::access_fields::{everything, is_root};
 use crate::finding::Findings;
 use crate::schema::{Field, HasShape, Shape, declare_fields};
 

@@ -11,7 +11,8 @@ use tombolo_traffic::mtls::Covers;
 use tombolo_traffic::token::fetched::{AUTHORITIES_ANNOTATION, KeySource};
 use tombolo_traffic::token::{Issuer, Keys, TokenLocation, TokenPolicy};
 
-use super::access::{is_trial, possibly_meant, problems};
+use super::access::{possibly_meant, problems};
+use super::access_fields::is_trial;
 use super::selection::{SELECTOR, Selection, TARGET};
 use super::{access_policy, lenient, spec};
 use crate::finding::{Findings, is_of};

@@ -11,7 +11,7 @@ use tombolo_traffic::{Kind, ObjectName};
 use super::index::Hosts;
 use super::{Origin, Policies};
 use crate::finding::Findings;
-use crate::kinds::access::is_root;
+use crate::kinds::access_fields::is_root;
 use crate::kinds::service_entry;
 use crate::object::Object;
 

@@ -10,7 +10,7 @@ use tombolo_traffic::name::ROOT_NAMESPACE;
 use tombolo_traffic::{Kind, ObjectName};
 
 use super::Policies;
-use crate::kinds::access::is_root;
+use crate::kinds::access_fields::is_root;
 
 impl Policies {
     /// The egress of the pod of [`Self::for_pod`]. None: it may call everything.

@@ -11,7 +11,7 @@ use tombolo_traffic::model::ServicePolicy;
 use tombolo_traffic::name::Conflict;
 
 use super::{Origin, Policies, conflicts};
-use crate::kinds::access::is_root;
+use crate::kinds::access_fields::is_root;
 use crate::kinds::service_entry::can_check;
 use crate::settings::{Settings, SubsetSettings};
 
