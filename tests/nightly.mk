@@ -202,7 +202,7 @@ integrations: build browser $(OAUTH2_PROXY) ## With Chromium, Prometheus, the Op
 	OAUTH2_PROXY=$(OAUTH2_PROXY) $(OWN_TESTS)
 
 .PHONY: authorities
-authorities: control-planes $(VAULT) ## Vault, a Secret in Istio's form and a stand-in for cert-manager sign the root; needs micromamba
+authorities: control-planes $(VAULT) ## Vault, a Secret in Istio's form and a mock of cert-manager sign the root; needs micromamba
 	VAULT=$(VAULT) $(OWN_TESTS)
 
 # Installs the package $(1) in the version $(2).

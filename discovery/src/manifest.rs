@@ -161,8 +161,8 @@ impl Manifests {
             let is_usable = now.is_some_and(|now| now.problem.is_none() || policy.problem.is_some());
             if !is_usable {
                 // Edges and egress gateways use the same version as the sidecars.
-                if let Some(stand_in) = now.and_then(|now| EdgeDocument::of_egress(&now.object)) {
-                    self.edge.remove(&stand_in.key());
+                if let Some(substitute) = now.and_then(|now| EdgeDocument::of_egress(&now.object)) {
+                    self.edge.remove(&substitute.key());
                 }
                 let is_for_sidecars = !is_only_for_gateways(name.kind, &policy.object.spec);
                 let route = EdgeDocument::of_route(&policy.object).filter(|_| is_for_sidecars);

@@ -45,7 +45,7 @@ use crate::failed_joins::FailedJoins;
 use crate::limits::{PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER, WATCHERS_MAX, WATCHERS_PER_MEMBER};
 use crate::problems::ReportedProblems;
 use crate::state::{Class, Refusal, Standing, State, Trust, millis};
-use crate::stored::Outcome;
+use crate::stored::CommandResult;
 use tombolo_wire::listen::Caller;
 
 /// Data shared by all services.
@@ -148,8 +148,8 @@ impl Broker {
         let CommitResult { mut outcomes, index } =
             self.group.propose(vec![command]).await.map_err(group_status)?;
         match outcomes.pop() {
-            Some(Outcome::Done(reply)) => Ok((reply, index)),
-            Some(Outcome::Refused { class, message }) => Err(refused(class, message)),
+            Some(CommandResult::Done(reply)) => Ok((reply, index)),
+            Some(CommandResult::Refused { class, message }) => Err(refused(class, message)),
             None => Err(Status::internal(
                 "the leader returned no outcome; upgrade the older broker",
             )),

@@ -16,7 +16,7 @@ use super::config::Config;
 use super::raft::group::Group;
 use super::raft::types::Addresses;
 use crate::command::Command;
-use crate::stored::Outcome;
+use crate::stored::CommandResult;
 
 /// Interval of the checks for certificates that are due for renewal.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -78,7 +78,7 @@ impl OwnIdentity {
             Err(error) => return Err(error.into()),
         }
         let decided = self.group.propose(vec![command]).await?;
-        if let Some(Outcome::Refused { message, .. }) = decided.outcomes.first() {
+        if let Some(CommandResult::Refused { message, .. }) = decided.outcomes.first() {
             tracing::info!(reason = message, "the clusterset already exists in the log");
         }
         Ok(())

@@ -24,7 +24,7 @@ use tombolo_clusterset::capacity::Capacity;
 use tombolo_clusterset::drain::{Rules, compat};
 use tombolo_clusterset::{Drill, DrillKind};
 
-use super::Outcome;
+use super::CommandResult;
 use crate::command::Command;
 use crate::state::{ExternalRefusal, Member, Refusal, State};
 
@@ -246,9 +246,9 @@ pub fn limit(command: &mut Command, format: u32) {
 
 /// The outcomes of `commands` if readers of `format` cannot read them, not even after [`limit`]. None if they can.
 #[must_use]
-pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<Outcome>> {
+pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<CommandResult>> {
     let refused = |command: &Command| {
-        Outcome::from(Err(match of_command(command) {
+        CommandResult::from(Err(match of_command(command) {
             EXTERNAL_TRUST => ExternalRefusal::NeedsUpgrade.into(),
             OPERATORS => Refusal::OperatorsNeedUpgrade,
             _ if matches!(command, Command::StartDrill { .. }) => Refusal::DrillNeedsUpgrade,

@@ -11,7 +11,7 @@ use crate::state::{Class, Verdict};
 
 /// Result of a command: its reply, or its refusal with the message for the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CommandResult {
     /// The command was applied.
     Done(Reply),
     /// The command was refused and changed nothing.
@@ -34,7 +34,7 @@ const CLASSES: [(u32, Class); 7] = [
     (7, Class::Exhausted),
 ];
 
-impl From<Verdict> for Outcome {
+impl From<Verdict> for CommandResult {
     fn from(verdict: Verdict) -> Self {
         match verdict {
             Ok(reply) => Self::Done(reply),
@@ -46,7 +46,7 @@ impl From<Verdict> for Outcome {
     }
 }
 
-impl Outcome {
+impl CommandResult {
     /// Encodes the outcomes of one proposal.
     #[must_use]
     pub fn encode_all(outcomes: &[Self]) -> Bytes {

@@ -26,7 +26,7 @@ use tombolo_broker::limits;
 use tombolo_broker::publishing::{Proposal, PublishStream, RequestEffect};
 use tombolo_broker::state::{Class, EntryKey, Refusal, RunningDrill, State, Verdict, apply};
 use tombolo_broker::stored::{
-    FIRST, FORMAT, Outcome, ReadableFormats, decode_batch, decode_state, encode_batch, encode_state,
+    CommandResult, FIRST, FORMAT, ReadableFormats, decode_batch, decode_state, encode_batch, encode_state,
     format_of_state, limit, refuse,
 };
 use tombolo_broker::watch_events::{member_entry, missed_changes};

@@ -265,7 +265,7 @@ fn an_http_fault_is_refused_while_a_broker_cannot_read_it() {
     assert_eq!(limited, fault, "it cannot be reduced");
     let refused = refuse(&batch.commands, 3).unwrap();
     assert!(
-        matches!(&refused[..], [Outcome::Refused { class: Class::Precondition, message }] if message.contains("needs brokers of this release")),
+        matches!(&refused[..], [CommandResult::Refused { class: Class::Precondition, message }] if message.contains("needs brokers of this release")),
         "{refused:?}"
     );
     assert_eq!(refuse(&batch.commands, FORMAT), None);
@@ -322,7 +322,7 @@ fn operators_are_not_recorded_while_a_broker_would_ignore_them() {
     }];
     let refused = refuse(&add, 4).unwrap();
     assert!(
-        matches!(&refused[..], [Outcome::Refused { class: Class::Precondition, message }] if message.contains("operators needs brokers")),
+        matches!(&refused[..], [CommandResult::Refused { class: Class::Precondition, message }] if message.contains("operators needs brokers")),
         "{refused:?}"
     );
     assert_eq!(refuse(&add, FORMAT), None);

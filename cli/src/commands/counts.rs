@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
-use tombolo_clusterset::evidence::{Outcome, Tally};
+use tombolo_clusterset::evidence::{CallClass, Tally};
 use tombolo_clusterset::{ClusterId, shortened_list};
 
 /// Most clusters in one line.
@@ -43,7 +43,7 @@ impl Counts {
         let per_minute = (u128::from(tally.total.calls) * 60_000)
             .checked_div(time.as_millis())
             .filter(|_| time >= RATE_TIME_MIN);
-        let outcomes = Outcome::UNSUCCESSFUL.into_iter().chain([Outcome::Success]);
+        let outcomes = CallClass::UNSUCCESSFUL.into_iter().chain([CallClass::Success]);
         let served = tally.served.iter();
 
         Self {
@@ -69,9 +69,9 @@ impl Counts {
             return "no calls".to_owned();
         }
 
-        let outcomes = Outcome::UNSUCCESSFUL.into_iter().filter_map(|outcome| {
+        let outcomes = CallClass::UNSUCCESSFUL.into_iter().filter_map(|outcome| {
             let calls = self.outcomes.get(outcome.as_str()).copied().unwrap_or(0);
-            (calls > 0 || outcome == Outcome::Failure).then(|| format!("{calls} {}", outcome.predicate()))
+            (calls > 0 || outcome == CallClass::Failure).then(|| format!("{calls} {}", outcome.predicate()))
         });
 
         let mut served = self.served.clone();

@@ -18,7 +18,7 @@ use tombolo_daemon::seam::Seams;
 use tombolo_wire::v1;
 
 use self::preview::Preview;
-use self::report::{Outcome, Progress};
+use self::report::{DrainResult, Progress};
 use super::status;
 use crate::args::{self, Format, Target};
 use crate::operator::callers::Callers;
@@ -218,8 +218,8 @@ impl DrainTarget {
     /// Prints the result. `ended` is the drain that this command has watched.
     async fn finish(&mut self, ended: Option<Drain>) -> Result<ExitCode> {
         let mut outcome = match &ended {
-            Some(drain) => Outcome::of(self, drain),
-            None => Outcome::without_steps(self),
+            Some(drain) => DrainResult::of(self, drain),
+            None => DrainResult::without_steps(self),
         };
         let mut has_succeeded = ended
             .as_ref()
@@ -242,7 +242,7 @@ impl DrainTarget {
             outcome.remainder = Some(remainder);
         }
 
-        print(self.format, "drain", &outcome, Outcome::text)?;
+        print(self.format, "drain", &outcome, DrainResult::text)?;
         Ok(exit_code(has_succeeded))
     }
 

@@ -49,7 +49,7 @@ struct Case {
 
 /// The results. JSON kind `test`.
 #[derive(Debug, Serialize)]
-struct Outcome {
+struct TestResults {
     passed: usize,
     failed: usize,
     results: Vec<CaseResult>,
@@ -95,7 +95,7 @@ pub(crate) async fn run(
         .iter()
         .filter(|result| !result.differences.is_empty())
         .count();
-    let outcome = Outcome {
+    let outcome = TestResults {
         passed: results.len() - failed,
         failed,
         results,
@@ -237,7 +237,7 @@ fn fits(expected: &Value, found: &Value) -> bool {
     }
 }
 
-fn text(outcome: &Outcome) -> String {
+fn text(outcome: &TestResults) -> String {
     let mut lines = Vec::new();
     for result in outcome
         .results

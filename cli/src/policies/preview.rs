@@ -9,7 +9,7 @@ use tombolo_traffic_api::Policies;
 
 /// What would happen to calls that are not all allowed. A worse outcome is greater.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Outcome {
+pub(crate) struct Denial {
     /// False: it depends on something that was not counted.
     pub(crate) is_certain: bool,
     pub(crate) reason: String,
@@ -23,7 +23,7 @@ pub(crate) fn outcome(
     call: &Call,
     workloads: &[Workload],
     trust_domain: &str,
-) -> Option<Outcome> {
+) -> Option<Denial> {
     let caller = Caller {
         peer: peer(call, trust_domain),
         token: None,
@@ -32,7 +32,7 @@ pub(crate) fn outcome(
     let has_sidecar = !call.callee.is_empty();
     let at = |workload: &Workload| {
         let outcome = |is_certain, reason: String, rule: &dyn ToString| {
-            Some(Outcome {
+            Some(Denial {
                 is_certain,
                 reason,
                 rule: rule.to_string(),

@@ -8,12 +8,12 @@ use tombolo_traffic_tools::review::{ChangedWay, WayChange, changed_ways};
 use crate::preflight::Finding;
 use crate::versions::Release;
 
-/// The first release in which an object with a problem gets a stand-in, and in which claims need not be texts.
+/// The first release in which an object with a problem gets a substitute, and in which claims need not be texts.
 const SINCE: Release = Release::new(0, 4, 0);
 
 /// The kinds whose objects can change their meaning in an upgrade from the release `from`.
 pub(crate) fn kinds(from: Release, istio_kinds: bool) -> impl Iterator<Item = Kind> {
-    let changes = move |kind: &Kind| *kind == Kind::AccessPolicy || istio_kinds && kind.has_stand_in();
+    let changes = move |kind: &Kind| *kind == Kind::AccessPolicy || istio_kinds && kind.has_substitute();
     Kind::ALL
         .into_iter()
         .filter(move |kind| from < SINCE && changes(kind))
@@ -25,7 +25,7 @@ pub(crate) fn change(object: &Object, problem: Option<&str>) -> Option<Finding> 
         return wider_rules(object);
     }
 
-    let problem = problem.filter(|_| object.is_stand_in())?;
+    let problem = problem.filter(|_| object.is_substitute())?;
     Some(Finding::warn(
         "refuses-calls",
         format!(

@@ -27,12 +27,12 @@ pub(crate) struct User {
 
 /// What a command has printed to standard error, and whether it got as far as it can.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+pub(crate) struct CommandOutput {
     pub(crate) succeeded: bool,
     pub(crate) text: String,
 }
 
-impl Outcome {
+impl CommandOutput {
     #[track_caller]
     pub(crate) fn expect(&self, succeeded: bool, parts: &[&str]) {
         assert_eq!(self.succeeded, succeeded, "{}", self.text);
@@ -70,21 +70,21 @@ impl User {
     }
 
     /// Runs `join` with a token for the cluster east.
-    pub(crate) async fn join(&self, flags: &str) -> Outcome {
+    pub(crate) async fn join(&self, flags: &str) -> CommandOutput {
         let token = crate::token("east");
         self.run(&format!("join --token {token} --broker {} {flags}", self.broker))
             .await
     }
 
     /// Runs `install broker` until it ends, or waits for the first pod.
-    pub(crate) async fn install_broker(&self, flags: &str) -> Outcome {
+    pub(crate) async fn install_broker(&self, flags: &str) -> CommandOutput {
         self.run(&format!(
             "install broker --clusterset prod --image tombolo:test {flags}"
         ))
         .await
     }
 
-    pub(crate) async fn run(&self, words: &str) -> Outcome {
+    pub(crate) async fn run(&self, words: &str) -> CommandOutput {
         let mut child = Command::new(tombolo_test_support::binary())
             .args(words.split_whitespace())
             .args(["--context", CONTEXT, "--kubeconfig"])
@@ -112,6 +112,6 @@ impl User {
 
         let waited = timeout(TIMEOUT, watch).await;
         let succeeded = waited.unwrap_or_else(|_| panic!("the command does not end:\n{text}"));
-        Outcome { succeeded, text }
+        CommandOutput { succeeded, text }
     }
 }

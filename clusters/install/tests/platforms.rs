@@ -1,7 +1,7 @@
 //! The README's installation on imitated platforms. It succeeds, or it names a step before it creates anything, and succeeds after
 //! that step. No node runs a broker, so `install broker` is followed until it waits for its first pod.
 
-use crate::command::{Outcome, User};
+use crate::command::{CommandOutput, User};
 use crate::imitations;
 use crate::test_cluster::TestCluster;
 
@@ -16,7 +16,7 @@ async fn gateway_service(cluster: &TestCluster, field: &str) -> String {
 }
 
 /// Joins, and checks that the platform has given the gateways an address.
-async fn join_with_load_balancer(cluster: &TestCluster, user: &User, flags: &str) -> Outcome {
+async fn join_with_load_balancer(cluster: &TestCluster, user: &User, flags: &str) -> CommandOutput {
     let outcome = user.join(flags).await;
     outcome.expect(true, &[]);
 
@@ -52,7 +52,7 @@ async fn disk_class(cluster: &TestCluster) -> String {
 }
 
 /// Takes the step that a refusal names, and installs the brokers.
-async fn create_advised_class(cluster: &TestCluster, user: &User, refusal: &Outcome) {
+async fn create_advised_class(cluster: &TestCluster, user: &User, refusal: &CommandOutput) {
     assert_no_brokers(cluster).await;
     cluster
         .apply(refusal.between("`echo '", "' | kubectl apply"))

@@ -37,13 +37,13 @@ spec: {policyName: demands, validationActions: [Deny]}
 
 /// What a cluster has between `join` and `leave`, and afterwards.
 #[derive(Debug, PartialEq)]
-struct Outcome {
+struct PriorityState {
     priority: u32,
     has_warned: bool,
     keeps_class: bool,
 }
 
-async fn join_and_leave(test_cluster: &TestCluster, values: &str) -> Outcome {
+async fn join_and_leave(test_cluster: &TestCluster, values: &str) -> PriorityState {
     let cluster = test_cluster.installer().await;
     let mut progress = RecordedProgress::default();
 
@@ -57,7 +57,7 @@ async fn join_and_leave(test_cluster: &TestCluster, values: &str) -> Outcome {
         .await
         .expect("left");
 
-    Outcome {
+    PriorityState {
         priority: priority.parse().expect(&priority),
         has_warned: report.findings.iter().any(|finding| finding.check == "priority"),
         keeps_class: test_cluster
@@ -97,7 +97,7 @@ async fn pods_have_a_high_priority_and_pass_a_policy_that_demands_labels_and_lim
         })
     });
 
-    let expected = Outcome {
+    let expected = PriorityState {
         priority: 1_000_000_000,
         has_warned: false,
         keeps_class: false,
@@ -110,7 +110,7 @@ async fn pods_have_a_high_priority_and_pass_a_policy_that_demands_labels_and_lim
 async fn an_account_that_may_not_write_the_class_joins_with_a_warning() {
     let test_cluster = with_account_for("priorityClassName: ''").await;
 
-    let expected = Outcome {
+    let expected = PriorityState {
         priority: 0,
         has_warned: true,
         keeps_class: false,
@@ -126,7 +126,7 @@ async fn a_class_of_the_user_with_the_same_name_stays() {
         .kubectl("create priorityclass tombolo --value=7")
         .await;
 
-    let expected = Outcome {
+    let expected = PriorityState {
         priority: 7,
         has_warned: false,
         keeps_class: true,

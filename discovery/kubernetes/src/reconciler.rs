@@ -49,7 +49,7 @@ use pod_tracker::PodTracker;
 use port_tracker::PortTracker;
 use resting_addresses::RestingAddresses;
 
-pub use jobs::{Job, Outcome, WriteResult};
+pub use jobs::{Job, JobResult, WriteResult};
 pub use reports::Notice;
 
 /// How long a standby waits for the leader to correct slices with local endpoints. After that it corrects them itself. A

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::failback::{Failback, Observation};
+use tombolo_clusterset::failback::{GradualFailback, Observation};
 use tombolo_clusterset::moves::Cause;
 use tombolo_clusterset::policy::{fails_back_gradually, kube_proxy_prefers_local};
 use tombolo_clusterset::select::ENDPOINTS_MIN;
@@ -16,7 +16,7 @@ use crate::outages::Outages;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Failbacks {
     /// Sorted. A map would reserve room for eleven.
-    clusters: Vec<(ClusterId, Failback)>,
+    clusters: Vec<(ClusterId, GradualFailback)>,
     /// Whether the gateway has failed to connect to the returning pods of this cluster, as under a NetworkPolicy.
     is_unreachable: bool,
     /// kube-proxy would send all calls to the first ready pod, so the detour begins while the pods are away.
@@ -71,16 +71,16 @@ impl Failbacks {
                 is_overloaded: leaves(id, Cause::Overflow),
                 now_ms: inputs.now_unix_ms,
             };
-            let own = self.of(id).unwrap_or(Failback::new(seen.now_ms));
+            let own = self.of(id).unwrap_or(GradualFailback::new(seen.now_ms));
             let before = match stored.and_then(|stored| stored.0.get(id)) {
-                Some(outage) if own.outage().is_none() => Failback::after(*outage, seen.now_ms),
+                Some(outage) if own.outage().is_none() => GradualFailback::after(*outage, seen.now_ms),
                 _ => own,
             };
             next.clusters.push((id.clone(), before.next(seen)));
         }
 
         let own = &inputs.site.cluster;
-        let was_large = next.of(own).and_then(Failback::earlier_pods) >= Some(ENDPOINTS_MIN);
+        let was_large = next.of(own).and_then(GradualFailback::earlier_pods) >= Some(ENDPOINTS_MIN);
         next.is_unreachable = was_large && (self.is_unreachable || leaves(own, Cause::Unreachable));
         next.needs_detour = was_large
             && !next.is_unreachable
@@ -112,7 +112,7 @@ impl Failbacks {
             .min()
     }
 
-    fn of(&self, cluster: &ClusterId) -> Option<Failback> {
+    fn of(&self, cluster: &ClusterId) -> Option<GradualFailback> {
         let at = self.clusters.binary_search_by_key(&cluster, |(id, _)| id).ok()?;
         Some(self.clusters[at].1)
     }

@@ -9,7 +9,7 @@ use tombolo_clusterset::endpoint::{IpFamily, Protocol};
 use tombolo_clusterset::merge::{Conflict, MergeResult, merge};
 use tombolo_clusterset::pod_name::PodName;
 use tombolo_clusterset::policy::follows_drains;
-use tombolo_clusterset::scaling::paces;
+use tombolo_clusterset::scaling::ramps;
 use tombolo_clusterset::select::{is_short_of_endpoints, usually_ready};
 use tombolo_clusterset::snapshot::{GatewayPort, History};
 use tombolo_clusterset::{
@@ -214,10 +214,10 @@ pub(super) fn compute(
                 .of_platform(key)
                 .map(|one| one.new_stand_ins.clone())
                 .unwrap_or_default(),
-            paces: BTreeMap::new(),
+            ramps: BTreeMap::new(),
         }),
     };
-    Arc::make_mut(&mut import.history).paces = paces(&import, &borrowed);
+    Arc::make_mut(&mut import.history).ramps = ramps(&import, &borrowed);
     let (usually_ready, is_short_of_endpoints) = own_readiness(&inputs.site.cluster, &import, before);
     import.history = History {
         usually_ready: usually_ready

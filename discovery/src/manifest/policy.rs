@@ -62,7 +62,7 @@ impl PolicyManifest {
         problems.append(&mut manifest.unmet);
         let readable = (manifest.object.with_problems(findings))
             .filter(|object| {
-                !is_too_large || object.is_stand_in() && object.encode().len() <= OBJECT_BYTES_MAX
+                !is_too_large || object.is_substitute() && object.encode().len() <= OBJECT_BYTES_MAX
             })
             .or_else(|| Object::unreadable(&manifest.object.name.to_string()));
         let Some(object) = readable else {

@@ -39,7 +39,7 @@ pub(super) enum Direction {
 
 /// How a flow ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Outcome {
+pub(super) enum FlowEnd {
     /// Both directions ended.
     Ended,
     /// The connection of the client or the backend failed.
@@ -65,7 +65,7 @@ enum Towards {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FlowLabels {
     direction: Direction,
-    outcome: Outcome,
+    outcome: FlowEnd,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -310,7 +310,7 @@ impl telemetry::Metrics for Metrics {
         let direction = direction(flow, flow.path);
         self.open(flow.callee.protocol(), direction).dec();
         let outcome = outcome(direction, end);
-        if let (Outcome::Refused, Err(error)) = (outcome, end) {
+        if let (FlowEnd::Refused, Err(error)) = (outcome, end) {
             let refusal = error.refusal().as_str();
             self.refused.get_or_create_owned(&RefusalLabels { refusal }).inc();
         }
@@ -364,15 +364,15 @@ fn direction(flow: &FlowInfo, path: Option<Security>) -> Direction {
     }
 }
 
-fn outcome(direction: Direction, end: &Result<End, FlowError>) -> Outcome {
+fn outcome(direction: Direction, end: &Result<End, FlowError>) -> FlowEnd {
     match end {
-        Ok(End::Completed) => Outcome::Ended,
-        Ok(End::ResetByLocal(_)) => Outcome::ResetByLocal,
-        Ok(End::ResetByTunnel(_) | End::Revoked(_)) => Outcome::ResetByTunnel,
-        Ok(End::ResetAtDrain) => Outcome::ResetAtDrain,
-        Err(error) if error.kind == ErrorKind::Abandoned => Outcome::NotConnected,
-        Err(_) if direction == Direction::Inbound => Outcome::Refused,
-        Err(error) if error.kind == ErrorKind::OverLimit => Outcome::OverLimit,
-        Err(_) => Outcome::NotConnected,
+        Ok(End::Completed) => FlowEnd::Ended,
+        Ok(End::ResetByLocal(_)) => FlowEnd::ResetByLocal,
+        Ok(End::ResetByTunnel(_) | End::Revoked(_)) => FlowEnd::ResetByTunnel,
+        Ok(End::ResetAtDrain) => FlowEnd::ResetAtDrain,
+        Err(error) if error.kind == ErrorKind::Abandoned => FlowEnd::NotConnected,
+        Err(_) if direction == Direction::Inbound => FlowEnd::Refused,
+        Err(error) if error.kind == ErrorKind::OverLimit => FlowEnd::OverLimit,
+        Err(_) => FlowEnd::NotConnected,
     }
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::evidence::Outcome;
+use crate::evidence::CallClass;
 
 /// gRPC's codes for a call whose time is over, and for a server that cannot take a call.
 const GRPC_DEADLINE_EXCEEDED: u8 = 4;
@@ -50,32 +50,32 @@ impl CallEnd {
 
     /// The class in which drains and drills count the call.
     #[must_use]
-    pub fn outcome(self) -> Outcome {
+    pub fn class(self) -> CallClass {
         match self {
-            Self::Answered { status, grpc } => Outcome::of_response(status, grpc),
-            Self::Broken | Self::TimedOut => Outcome::Failure,
-            Self::Abandoned => Outcome::Silence,
+            Self::Answered { status, grpc } => CallClass::of_response(status, grpc),
+            Self::Broken | Self::TimedOut => CallClass::Failure,
+            Self::Abandoned => CallClass::Silence,
         }
     }
 
     /// Whether the call got an answer with a status below 400.
     #[must_use]
     pub fn is_success(self) -> bool {
-        self.outcome() == Outcome::Success
+        self.class() == CallClass::Success
     }
 
     /// Whether the server is to blame: 5xx, the same in gRPC, a reset or a timeout.
     #[must_use]
     pub fn is_failure(self) -> bool {
-        self.outcome() == Outcome::Failure
+        self.class() == CallClass::Failure
     }
 
     /// Whether the call got a status of 4xx, or the same in gRPC.
     #[must_use]
     pub fn is_rejection(self) -> bool {
         !matches!(
-            self.outcome(),
-            Outcome::Success | Outcome::Failure | Outcome::Silence
+            self.class(),
+            CallClass::Success | CallClass::Failure | CallClass::Silence
         )
     }
 

@@ -89,17 +89,17 @@ impl Constraint {
     }
 }
 
-/// How far the calls of a cheaper cluster may run ahead of its pods.
+/// How far the calls of a cheaper cluster may run ahead of its pods. The protocol calls it `Pace`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pace {
+pub enum Ramp {
     /// It can add no pod, so its pods get no more calls than others.
     Full,
     /// Its pods get more calls than others, so that the autoscalers move the pods.
     Growing,
 }
 
-impl Pace {
-    /// The pace of a workload with `ready` pods.
+impl Ramp {
+    /// The ramp of a workload with `ready` pods.
     #[must_use]
     pub fn of(capacity: Capacity, ready: u32) -> Self {
         match ready < capacity.limit && !capacity.is_failing {

@@ -15,7 +15,7 @@ pub use kind::{Callers, Cut, DrillKind, Processes, Properties, Services};
 pub use phases::{FAILOVER_TIME, Phase};
 pub use real_calls::{DrillCalls, judge_real_calls};
 pub use result::{
-    BUCKET, Bucket, DnsSample, DrillResult, DrillVerdict, Outcome, Sample, judge, judge_http_fault,
+    BUCKET, Bucket, DnsSample, DrillResult, DrillVerdict, Sample, SampleResult, judge, judge_http_fault,
 };
 
 /// Maximum total duration of a drill.

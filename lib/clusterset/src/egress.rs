@@ -37,7 +37,7 @@ impl EgressProtocol {
 /// What the sidecar did with a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Outcome {
+pub enum EgressDecision {
     /// A ServiceEntry allows it.
     Listed,
     /// None does, but the mode `Audit` let it pass.
@@ -46,7 +46,7 @@ pub enum Outcome {
     Refused,
 }
 
-impl Outcome {
+impl EgressDecision {
     /// Every outcome.
     pub const ALL: [Self; 3] = [Self::Listed, Self::Unlisted, Self::Refused];
 
@@ -73,7 +73,7 @@ pub struct EgressCall {
     /// What the calls carry.
     pub protocol: EgressProtocol,
     /// What became of them.
-    pub outcome: Outcome,
+    pub outcome: EgressDecision,
 }
 
 impl EgressCall {
@@ -188,7 +188,7 @@ mod tests {
                 host: host.to_owned(),
                 port: 443,
                 protocol: EgressProtocol::Tls,
-                outcome: Outcome::Refused,
+                outcome: EgressDecision::Refused,
             };
             table.add(EgressCount {
                 call,

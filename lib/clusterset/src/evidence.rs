@@ -6,7 +6,7 @@ mod latency;
 mod moved;
 mod tally;
 
-pub use count::{Count, Outcome};
+pub use count::{CallClass, Count};
 pub use harm::{CALLS_MIN, harm};
 pub use latency::Latency;
 pub use moved::{Budgets, Move};

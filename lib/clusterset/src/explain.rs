@@ -1,7 +1,7 @@
 //! Explains the merge of a service and the path of its flows, using the same code that makes the decisions. `tombolo explain`
 //! prints the result.
 
-use crate::capacity::Pace;
+use crate::capacity::Ramp;
 use crate::endpoint::{IpFamily, Protocol};
 use crate::export::{ExportRecord, ServicePort};
 use crate::locality::Locality;
@@ -136,7 +136,7 @@ pub struct ClusterExplanation {
     /// How many of its endpoints are usually ready, while it has too few.
     pub usually_ready: Option<usize>,
     /// Set if it is cheaper than others, and its calls wait for its pods.
-    pub pace: Option<Pace>,
+    pub ramp: Option<Ramp>,
 }
 
 impl ClusterExplanation {
@@ -152,10 +152,10 @@ impl ClusterExplanation {
             self.usually_ready
                 .map(|usual| format!("too few of its {usual} pods are ready, so calls spill over")),
             cost.map(|cost| format!("cost {cost}")),
-            self.pace.map(|pace| {
+            self.ramp.map(|ramp| {
                 format!(
                     "it gets at most {}% of its share of the ready pods",
-                    pace.percent()
+                    ramp.percent()
                 )
             }),
             (weight != DEFAULT_WEIGHT).then(|| format!("weight {weight}")),
@@ -301,7 +301,7 @@ fn explain_clusters(
             verdict: verdict_over(snapshot, id, imported, signals),
             returned_percent: import.history.returning.get(id).copied(),
             usually_ready: import.history.usually_ready.filter(|_| id == &snapshot.cluster),
-            pace: import.history.paces.get(id).copied(),
+            ramp: import.history.ramps.get(id).copied(),
             hidden_by_drill: signals.hidden.contains(id),
         })
         .collect()

@@ -14,7 +14,7 @@ const START_MS: u64 = 30_000;
 
 /// The past of one service in one cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Failback(Stage);
+pub struct GradualFailback(Stage);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -23,7 +23,7 @@ enum Stage {
     Returning { earlier: usize, since_ms: u64 },
 }
 
-/// What a new agent needs to continue a [`Failback`].
+/// What a new agent needs to continue a [`GradualFailback`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outage {
     /// The pods before the outage.
@@ -45,7 +45,7 @@ pub struct Observation {
     pub now_ms: u64,
 }
 
-impl Failback {
+impl GradualFailback {
     /// A cluster without a known past.
     #[must_use]
     pub fn new(now_ms: u64) -> Self {
@@ -174,7 +174,7 @@ mod tests {
     fn percent(changes: &[(u64, usize)], is_overloaded: bool) -> Option<u8> {
         let failback = changes
             .iter()
-            .fold(Failback::new(0), |failback, &(second, ready)| {
+            .fold(GradualFailback::new(0), |failback, &(second, ready)| {
                 failback.next(Observation {
                     ready,
                     ready_elsewhere: 10,

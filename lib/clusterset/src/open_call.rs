@@ -28,7 +28,7 @@ pub enum Standing {
         /// The request to close connections.
         closing: Option<Closing>,
     },
-    /// It goes to another cluster, and its service asks for failback.
+    /// It goes to another cluster, and its service asks to close such connections.
     Abroad {
         /// How long the own cluster must be ready.
         after: Duration,
@@ -46,7 +46,7 @@ pub enum Closure {
     /// `drain --close-after`.
     #[error("the cluster of the endpoint is drained")]
     Drain,
-    /// The annotation for failback.
+    /// The annotation `tombolo.io/failback`.
     #[error("the own cluster serves again")]
     Failback,
 }

@@ -152,7 +152,7 @@ pub fn fails_back_gradually(spec: &ServiceSpec, port: &ServicePort) -> bool {
 
 /// The value of [`FAILBACK_ANNOTATION`], if it is valid and has an effect.
 #[must_use]
-pub fn failback_after(spec: &ServiceSpec) -> Option<Duration> {
+pub fn close_remote_after(spec: &ServiceSpec) -> Option<Duration> {
     let after = parse_failback(spec.annotations.get(FAILBACK_ANNOTATION)?);
     after.filter(|_| !has_annotation(spec, LOCALITY_ANNOTATION, SPREAD))
 }

@@ -16,6 +16,6 @@ mod workload;
 
 pub use floor::{Floor, Memory, RELEASE_AFTER};
 pub use losses::Losses;
-pub use need::{ScaledService, Situation, paces};
+pub use need::{ScaledService, Situation, ramps};
 pub use request::{Range, Request, RequestError, SERVICES_MAX, Target};
 pub use workload::{Autoscaler, Workload, Write};

@@ -268,7 +268,7 @@ pub fn plan_in(
                 Verdict::LastResort | Verdict::Withdraw => SHARE_ALL,
             },
             steering: imported.steering,
-            pace: import.history.paces.get(id).copied(),
+            ramp: import.history.ramps.get(id).copied(),
             returned_percent: import
                 .history
                 .returning

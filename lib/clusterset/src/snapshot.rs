@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 
-use crate::capacity::Pace;
+use crate::capacity::Ramp;
 use crate::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol, Readiness};
 use crate::export::{ServicePort, ServiceSpec};
 use crate::foreign::ForeignBundles;
@@ -134,7 +134,7 @@ pub struct History {
     /// The cluster of each pod that also has a name without a cluster.
     pub short_names: BTreeMap<Label, ClusterId>,
     /// The cheaper clusters whose calls wait for their pods.
-    pub paces: BTreeMap<ClusterId, Pace>,
+    pub ramps: BTreeMap<ClusterId, Ramp>,
 }
 
 impl History {

@@ -159,7 +159,7 @@ impl Document {
             Kind::ServiceEntry => object.egress_gateway.is_some(),
             Kind::DestinationRule => {
                 let names_secret = |rule: Settings| rule.credentials().next().is_some();
-                object.is_stand_in()
+                object.is_substitute()
                     || object.spec["host"].as_str().is_some_and(is_host)
                     || destination_rule::settings(object, &mut Findings::default()).is_some_and(names_secret)
             }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 use imbl::ordmap::DiffItem;
 use tokio::sync::watch;
-use tombolo_clusterset::policy::failback_after;
+use tombolo_clusterset::policy::close_remote_after;
 use tombolo_clusterset::{ClusterId, Drill, Import, ServiceKey, Snapshot, Steering};
 use tombolo_wire::local::SnapshotFeed;
 
@@ -25,7 +25,7 @@ pub(crate) struct Changes {
 /// Why calls need more attention than usual.
 #[derive(Debug, Clone, Copy, Default)]
 struct Unrest {
-    /// A cluster is drained, or a service asks for failback.
+    /// A cluster is drained, or a service asks to close its remote connections.
     of_snapshot: bool,
     of_drill: bool,
     /// When a cluster last became drained.
@@ -125,7 +125,7 @@ impl Subscription {
 #[derive(Debug, Default)]
 struct LastSnapshot {
     snapshot: Option<Arc<Snapshot>>,
-    with_failback: BTreeSet<ServiceKey>,
+    closing_remote: BTreeSet<ServiceKey>,
 }
 
 impl LastSnapshot {
@@ -142,14 +142,14 @@ impl LastSnapshot {
             has_changed |= match new
                 .imports
                 .get(key)
-                .and_then(|import| failback_after(&import.spec))
+                .and_then(|import| close_remote_after(&import.spec))
             {
                 // Each break in the readiness of the own cluster begins the wait anew.
                 Some(_) => {
-                    self.with_failback.insert(key.clone());
+                    self.closing_remote.insert(key.clone());
                     true
                 }
-                None => self.with_failback.remove(key),
+                None => self.closing_remote.remove(key),
             };
 
             if let DiffItem::Update {
@@ -170,7 +170,7 @@ impl LastSnapshot {
     }
 
     fn has_unrest(&self) -> bool {
-        !self.with_failback.is_empty() || self.drained() > 0
+        !self.closing_remote.is_empty() || self.drained() > 0
     }
 
     /// How many clusters are drained.

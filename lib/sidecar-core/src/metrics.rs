@@ -29,7 +29,7 @@ const NO_SERVICE: &str = "none";
 
 /// Result of opening a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelValue)]
-pub enum Outcome {
+pub enum OpenResult {
     /// A backend was connected.
     Connected,
     /// The import has no endpoint.
@@ -71,7 +71,7 @@ pub enum Inbound {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FlowLabels {
     service: Arc<str>,
-    outcome: Outcome,
+    outcome: OpenResult,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -187,8 +187,8 @@ impl Metrics {
     }
 
     /// Counts a flow that was connected or failed, `after` its arrival. `service` is its label.
-    fn flow(&self, service: Arc<str>, outcome: Outcome, after: Duration) {
-        if outcome == Outcome::Connected {
+    fn flow(&self, service: Arc<str>, outcome: OpenResult, after: Duration) {
+        if outcome == OpenResult::Connected {
             let labels = ServiceLabels {
                 service: Arc::clone(&service),
             };
@@ -251,7 +251,7 @@ impl telemetry::Metrics for Metrics {
 
     fn connected(&self, flow: &FlowInfo, _: Option<Security>, _: usize, after: Duration) -> Bytes {
         match self.outbound(&flow.callee) {
-            Some(service) => self.flow(service, Outcome::Connected, after),
+            Some(service) => self.flow(service, OpenResult::Connected, after),
             None if flow.authenticated => self.inbound(Inbound::Mtls),
             None => self.inbound(Inbound::Plain),
         }
@@ -278,9 +278,9 @@ impl telemetry::Metrics for Metrics {
         self.flows_open.dec();
         let outcome = match end {
             Ok(_) => return,
-            Err(OverLimit) => Outcome::Overloaded,
-            Err(NoRoute) => Outcome::NoEndpoint,
-            Err(_) => Outcome::Failed,
+            Err(OverLimit) => OpenResult::Overloaded,
+            Err(NoRoute) => OpenResult::NoEndpoint,
+            Err(_) => OpenResult::Failed,
         };
         if let Some(service) = self.outbound(&flow.callee) {
             self.flow(service, outcome, after);
@@ -335,7 +335,7 @@ mod tests {
             let service = ServiceKey::parse(&format!("shop/s{number}")).unwrap();
             metrics.flow(
                 metrics.label(&service),
-                Outcome::Connected,
+                OpenResult::Connected,
                 Duration::from_millis(2),
             );
         }

@@ -140,9 +140,9 @@ impl Kind {
         )
     }
 
-    /// Whether an object with a problem can get a stand-in.
+    /// Whether an object with a problem can get a substitute.
     #[must_use]
-    pub fn has_stand_in(self) -> bool {
+    pub fn has_substitute(self) -> bool {
         matches!(
             self,
             Self::DestinationRule | Self::VirtualService | Self::ServiceEntry | Self::PeerAuthentication

@@ -14,7 +14,7 @@ const UNPROCESSED_MAX: u32 = 3;
 
 /// How a try has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum TryEnd {
     /// The backend certainly has not processed the request.
     NotProcessed,
     /// A connection that was used before has failed before any byte of the response.
@@ -32,7 +32,7 @@ pub enum Outcome {
     },
 }
 
-impl Outcome {
+impl TryEnd {
     /// The result of the try for failover and ejection. None if a healthy server can cause it, as by closing an idle connection.
     #[must_use]
     pub fn call_end(self) -> Option<CallEnd> {
@@ -70,14 +70,14 @@ pub enum RetryReason {
 
 /// Whether to send a request again after `outcome`.
 #[must_use]
-pub fn again(policy: Option<&Retry>, facts: Facts, outcome: Outcome) -> Option<RetryReason> {
+pub fn again(policy: Option<&Retry>, facts: Facts, outcome: TryEnd) -> Option<RetryReason> {
     if !facts.is_complete {
         return None;
     }
     let is_harmless = match outcome {
-        Outcome::NotProcessed => true,
-        Outcome::LostReused => facts.is_idempotent,
-        Outcome::Lost | Outcome::TimedOut | Outcome::Answered { .. } => false,
+        TryEnd::NotProcessed => true,
+        TryEnd::LostReused => facts.is_idempotent,
+        TryEnd::Lost | TryEnd::TimedOut | TryEnd::Answered { .. } => false,
     };
     if is_harmless && facts.tries <= UNPROCESSED_MAX {
         return Some(RetryReason::Harmless);
@@ -86,12 +86,12 @@ pub fn again(policy: Option<&Retry>, facts: Facts, outcome: Outcome) -> Option<R
     (is_harmless || wants(&policy.on, outcome)).then_some(RetryReason::Wanted)
 }
 
-fn wants(on: &RetryOn, outcome: Outcome) -> bool {
+fn wants(on: &RetryOn, outcome: TryEnd) -> bool {
     match outcome {
-        Outcome::NotProcessed => true,
-        Outcome::LostReused | Outcome::Lost => on.reset,
-        Outcome::TimedOut => on.timeout,
-        Outcome::Answered { status, grpc } => {
+        TryEnd::NotProcessed => true,
+        TryEnd::LostReused | TryEnd::Lost => on.reset,
+        TryEnd::TimedOut => on.timeout,
+        TryEnd::Answered { status, grpc } => {
             on.codes.iter().any(|codes| codes.contains(&status))
                 || grpc.is_some_and(|code| on.grpc.contains(&code))
         }
@@ -132,8 +132,8 @@ mod tests {
         }
     }
 
-    fn answered(status: u16) -> Outcome {
-        Outcome::Answered { status, grpc: None }
+    fn answered(status: u16) -> TryEnd {
+        TryEnd::Answered { status, grpc: None }
     }
 
     #[test]
@@ -145,12 +145,12 @@ mod tests {
             tries,
         };
         let table = [
-            (false, 1, Outcome::NotProcessed, Some(Harmless)),
-            (false, 4, Outcome::NotProcessed, None),
-            (true, 1, Outcome::LostReused, Some(Harmless)),
-            (false, 1, Outcome::LostReused, None),
-            (true, 1, Outcome::Lost, None),
-            (true, 1, Outcome::TimedOut, None),
+            (false, 1, TryEnd::NotProcessed, Some(Harmless)),
+            (false, 4, TryEnd::NotProcessed, None),
+            (true, 1, TryEnd::LostReused, Some(Harmless)),
+            (false, 1, TryEnd::LostReused, None),
+            (true, 1, TryEnd::Lost, None),
+            (true, 1, TryEnd::TimedOut, None),
             (true, 1, answered(503), None),
         ];
         for (is_idempotent, tries, outcome, expected) in table {
@@ -170,7 +170,7 @@ mod tests {
             is_complete: true,
             tries,
         };
-        let unavailable = Outcome::Answered {
+        let unavailable = TryEnd::Answered {
             status: 200,
             grpc: Some(14),
         };
@@ -181,8 +181,8 @@ mod tests {
             (1, answered(504), false),
             (1, answered(200), false),
             (1, unavailable, true),
-            (1, Outcome::Lost, true),
-            (1, Outcome::TimedOut, false),
+            (1, TryEnd::Lost, true),
+            (1, TryEnd::TimedOut, false),
         ];
         for (tries, outcome, expected) in table {
             assert_eq!(
@@ -195,7 +195,7 @@ mod tests {
             is_complete: false,
             ..facts(1)
         };
-        assert_eq!(again(Some(&policy), gone, Outcome::NotProcessed), None);
+        assert_eq!(again(Some(&policy), gone, TryEnd::NotProcessed), None);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use tombolo_tunnel::{
     Accept, Endpoint, EndpointConfig, FlowHeader, IncomingFlow, LocalIdentity, TransportChoice, Tunnel,
 };
 
-type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const TIME: Duration = Duration::from_secs(3);
@@ -48,7 +48,7 @@ impl Accept for Echo {
     }
 }
 
-fn identity(root: &Root, name: &str) -> Outcome<(ClusterId, LocalIdentity)> {
+fn identity(root: &Root, name: &str) -> Fallible<(ClusterId, LocalIdentity)> {
     let cluster = ClusterId::parse(name)?;
     let now = SystemTime::now();
     let serial = || Serial::from_random([1; 16]);
@@ -78,7 +78,7 @@ fn identity(root: &Root, name: &str) -> Outcome<(ClusterId, LocalIdentity)> {
 }
 
 #[tokio::main]
-async fn main() -> Outcome<()> {
+async fn main() -> Fallible<()> {
     let root = Root::create("demo", Serial::from_random([1; 16]), SystemTime::now())?;
     let (west, west_identity) = identity(&root, "west")?;
     let (east, east_identity) = identity(&root, "east")?;
@@ -146,7 +146,7 @@ async fn main() -> Outcome<()> {
     Ok(())
 }
 
-async fn new_flow(tunnel: &Tunnel, header: &FlowHeader) -> Outcome<()> {
+async fn new_flow(tunnel: &Tunnel, header: &FlowHeader) -> Fallible<()> {
     let mut flow = tunnel.open(header).await?;
     flow.shutdown().await?;
     flow.read_to_end(&mut Vec::new()).await?;
@@ -154,10 +154,10 @@ async fn new_flow(tunnel: &Tunnel, header: &FlowHeader) -> Outcome<()> {
 }
 
 /// How often `concurrent` workers finish `work` per second.
-async fn per_second<F: Future<Output = Outcome<()>>>(
+async fn per_second<F: Future<Output = Fallible<()>>>(
     concurrent: usize,
     work: impl Fn() -> F,
-) -> Outcome<f64> {
+) -> Fallible<f64> {
     let start = Instant::now();
     let workers = (0..concurrent).map(|_| async {
         let mut done = 0_u32;
@@ -172,7 +172,7 @@ async fn per_second<F: Future<Output = Outcome<()>>>(
     Ok(f64::from(done) / start.elapsed().as_secs_f64())
 }
 
-async fn round_trips(tunnel: &Tunnel, header: &FlowHeader, concurrent: usize) -> Outcome<f64> {
+async fn round_trips(tunnel: &Tunnel, header: &FlowHeader, concurrent: usize) -> Fallible<f64> {
     let start = Instant::now();
     let workers = (0..concurrent).map(|_| async {
         let mut flow = tunnel.open(header).await?;
@@ -192,7 +192,7 @@ async fn round_trips(tunnel: &Tunnel, header: &FlowHeader, concurrent: usize) ->
     Ok(f64::from(done) / start.elapsed().as_secs_f64())
 }
 
-async fn bulk(tunnel: &Tunnel, header: &FlowHeader) -> Outcome<f64> {
+async fn bulk(tunnel: &Tunnel, header: &FlowHeader) -> Fallible<f64> {
     let (mut reader, mut writer) = tokio::io::split(tunnel.open(header).await?);
     let start = Instant::now();
     let write = async {

@@ -42,7 +42,7 @@ use tombolo_daemon::{Seams, Shutdown};
 
 use self::enrolment::Enrolment;
 pub use self::metrics::Metrics;
-use self::plan::Outcome;
+use self::plan::PodState;
 use self::store::{PodFolder, Record};
 use self::succession::Succession;
 use crate::watch::{Error, Namespaces, Servers, open_namespace, unreadable};
@@ -76,7 +76,7 @@ struct Node {
     is_mode_removed: AtomicBool,
     metrics: Metrics,
     /// By the inode of the pod's namespace, like `cleared`.
-    outcomes: watch::Sender<BTreeMap<u64, Outcome>>,
+    outcomes: watch::Sender<BTreeMap<u64, PodState>>,
     cleared: watch::Sender<BTreeSet<u64>>,
 }
 
@@ -138,7 +138,7 @@ pub async fn run(
                 .values()
                 .filter_map(|one| one.report.status.as_ref()),
         );
-        let any = |holds: fn(&Outcome) -> bool| node.outcomes.borrow().values().any(holds);
+        let any = |holds: fn(&PodState) -> bool| node.outcomes.borrow().values().any(holds);
         if !any(|outcome| outcome.lacks_proxy) && node.pods.borrow().is_some() {
             ready.mark_ready();
         }

@@ -16,7 +16,7 @@ use crate::cluster_observer::ClusterObserver;
 use crate::clusterset::clusterset;
 use crate::figures::{Effect, Event, Evidence, Exempt, Figures};
 use crate::load::{self, Owners, Traffic};
-use crate::outcome::{self, Check, Machine, Outcome, Verdict};
+use crate::outcome::{self, Check, Machine, StoryResult, Verdict};
 use crate::propagation::Propagation;
 use crate::resources::{Meter, Series};
 use crate::story::{BASELINE, Story};
@@ -68,7 +68,7 @@ impl Harness {
         let epoch = Epoch::begin();
         Ok(Self {
             cluster_observer: ClusterObserver::start(GKE, &lab.layout.data(GKE), epoch)?,
-            propagation: Propagation::start(lab.layout.clone(), story.needs.pace, epoch),
+            propagation: Propagation::start(lab.layout.clone(), story.needs.export_rate, epoch),
             traffic: Traffic::start(&lab, story.load, epoch).await?,
             lab,
             epoch,
@@ -204,7 +204,7 @@ impl Harness {
     }
 
     /// Stops the traffic, and fills `outcome` with the results.
-    async fn end(mut self, story: &Story, outcome: &mut Outcome) -> Result<()> {
+    async fn end(mut self, story: &Story, outcome: &mut StoryResult) -> Result<()> {
         let record = self.traffic.stop().await?;
         let state_changes = self.cluster_observer.so_far();
         let end_us = self.epoch.now_us();
@@ -239,9 +239,9 @@ impl Harness {
 }
 
 /// Runs `story` and returns its outcome. That has the results also if a step of the story has failed.
-pub async fn run(story: &Story, root: &Path, soak_for: Duration) -> Outcome {
+pub async fn run(story: &Story, root: &Path, soak_for: Duration) -> StoryResult {
     let began = std::time::Instant::now();
-    let mut outcome = Outcome::failed(story, Duration::ZERO, Machine::now(outcome::load_average()));
+    let mut outcome = StoryResult::failed(story, Duration::ZERO, Machine::now(outcome::load_average()));
 
     let result = async {
         let mut harness = Harness::start(story, root, soak_for)

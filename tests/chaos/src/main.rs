@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
 use jiff::Timestamp;
-use tombolo_chaos::outcome::{Machine, Outcome, Verdict};
+use tombolo_chaos::outcome::{Machine, StoryResult, Verdict};
 use tombolo_chaos::report::StoryRun;
 use tombolo_chaos::story::{Share, Story};
 use tombolo_chaos::{harness, outcome, report, source, stories};
@@ -168,9 +168,9 @@ async fn run_in_process(story: &Story, folder: &Path, commit: &str, scale: Scale
     let outcome = match sandbox::run(&args, STORY_DEADLINE + soak).await? {
         None => report::saved(folder)?,
         // The other stories still run.
-        Some(why) => Outcome {
+        Some(why) => StoryResult {
             why: vec![format!("the story {why}")],
-            ..Outcome::failed(story, began.elapsed(), Machine::now(load_before))
+            ..StoryResult::failed(story, began.elapsed(), Machine::now(load_before))
         },
     };
     Ok(StoryRun {
@@ -189,7 +189,7 @@ async fn run_one(name: &str, out: &Path, scale: Scale) -> Result<ExitCode> {
     let folder = tempfile::Builder::new().prefix("tombolo-chaos-").tempdir()?;
     let mut story = *story;
     story.load = story.load.percent(scale.traffic_percent);
-    story.needs.pace.every = story.needs.pace.every * 100 / u32::from(scale.traffic_percent);
+    story.needs.export_rate.every = story.needs.export_rate.every * 100 / u32::from(scale.traffic_percent);
     let soak_for = minutes(scale.soak_minutes);
     let outcome = harness::run(&story, folder.path(), soak_for).await;
     if outcome.verdict != Verdict::Passed {

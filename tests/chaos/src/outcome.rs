@@ -103,7 +103,7 @@ pub fn load_average() -> f64 {
 
 /// The outcome of one story.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct StoryResult {
     /// Name of the story.
     pub story: String,
     /// Description of the story.
@@ -132,7 +132,7 @@ pub struct Outcome {
     pub machine: Machine,
 }
 
-impl Outcome {
+impl StoryResult {
     /// The outcome of a story without results.
     #[must_use]
     pub fn failed(story: &Story, took: Duration, machine: Machine) -> Self {

@@ -19,7 +19,7 @@ use crate::clusterset::temporary_export;
 
 /// The rate of temporary exports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pace {
+pub struct ExportRate {
     /// Interval of new exports. The clusters take turns.
     pub every: Duration,
     /// Lifetime of an export.
@@ -28,7 +28,7 @@ pub struct Pace {
     pub watched: usize,
 }
 
-impl Pace {
+impl ExportRate {
     /// Two exports a second, all of them observed. About ten exist at a time.
     pub const STEADY: Self = Self {
         every: Duration::from_millis(500),
@@ -84,7 +84,7 @@ pub struct Propagation {
 #[derive(Debug)]
 struct Exporter {
     layout: Layout,
-    pace: Pace,
+    export_rate: ExportRate,
     epoch: Epoch,
     exported: AtomicU64,
     observations: Mutex<Vec<ExportChange>>,
@@ -92,10 +92,10 @@ struct Exporter {
 
 impl Propagation {
     /// Starts to add and remove exports.
-    pub fn start(layout: Layout, pace: Pace, epoch: Epoch) -> Self {
+    pub fn start(layout: Layout, export_rate: ExportRate, epoch: Epoch) -> Self {
         let exporter = Arc::new(Exporter {
             layout,
-            pace,
+            export_rate,
             epoch,
             exported: AtomicU64::new(0),
             observations: Mutex::default(),
@@ -124,7 +124,7 @@ impl Propagation {
 
 impl Exporter {
     async fn run(self: Arc<Self>) -> Result<()> {
-        let mut ticks = interval(self.pace.every);
+        let mut ticks = interval(self.export_rate.every);
         let mut exports = JoinSet::new();
 
         for (number, exporter) in CLUSTERS.into_iter().cycle().enumerate() {
@@ -140,7 +140,7 @@ impl Exporter {
 
     async fn export_for_a_while(self: Arc<Self>, number: usize, exporter: Node) -> Result<()> {
         let name = format!("temporary-{number}");
-        let is_watched = number.is_multiple_of(self.pace.watched);
+        let is_watched = number.is_multiple_of(self.export_rate.watched);
         let observe = |expected| {
             let observers = CLUSTERS
                 .into_iter()
@@ -152,7 +152,7 @@ impl Exporter {
         self.exported.fetch_add(1, Ordering::Relaxed);
 
         let withdrawal = async {
-            sleep(self.pace.life).await;
+            sleep(self.export_rate.life).await;
             self.layout.withdraw(exporter, &name)?;
             observe(Expected::Vanishes).await;
             Ok(())

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use tombolo_lab::layout::put;
 
-use crate::outcome::Outcome;
+use crate::outcome::StoryResult;
 use crate::story::Story;
 
 const OUTCOME: &str = "outcome.json";
@@ -33,7 +33,7 @@ pub struct StoryRun {
     pub commit: String,
     /// The outcome.
     #[serde(flatten)]
-    pub outcome: Outcome,
+    pub outcome: StoryResult,
 }
 
 /// The source of a stored run.
@@ -64,12 +64,12 @@ pub fn write<'a>(folder: &Path, stories: impl Iterator<Item = &'a Story>, commit
 }
 
 /// Stores an outcome for the parent process.
-pub fn save(outcome: &Outcome, folder: &Path) -> Result<()> {
+pub fn save(outcome: &StoryResult, folder: &Path) -> Result<()> {
     put(&folder.join(OUTCOME), &serde_json::to_string(outcome)?)
 }
 
 /// Reads an outcome that [`save`] has stored.
-pub fn saved(folder: &Path) -> Result<Outcome> {
+pub fn saved(folder: &Path) -> Result<StoryResult> {
     parsed(&folder.join(OUTCOME))
 }
 

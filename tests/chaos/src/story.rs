@@ -11,7 +11,7 @@ use tombolo_lab::wide_area::Node;
 use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::propagation::Pace;
+use crate::propagation::ExportRate;
 
 /// The future of a story's steps.
 pub type Running<'a> = Pin<Box<dyn Future<Output = Result<()>> + 'a>>;
@@ -81,7 +81,7 @@ pub struct Needs {
     /// A broker with a small data disk, and its size in MiB.
     pub small_disk: Option<(Node, u32)>,
     /// Rate of temporary exports.
-    pub pace: Pace,
+    pub export_rate: ExportRate,
 }
 
 impl Needs {
@@ -90,7 +90,7 @@ impl Needs {
         profile: Profile::Lan,
         clocks: false,
         small_disk: None,
-        pace: Pace::STEADY,
+        export_rate: ExportRate::STEADY,
     };
 }
 

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use tombolo_bed::{Cluster, coredns_image, program_image};
 use tombolo_test_support::go::{Source, module};
 
-use crate::verdict::{ExpectedFailure, Outcome, Verdict};
+use crate::verdict::{ExpectedFailure, TestResult, Verdict};
 
 /// A part of the suite.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -236,13 +236,13 @@ fn evaluate(output: &str, part: Part, expected: &[ExpectedFailure]) -> Verdict {
         let (outcome, rest) = line.trim_start().strip_prefix("--- ")?.split_once(": ")?;
         let (test, took) = rest.strip_prefix("TestConformance/")?.split_once(' ')?;
         let outcome = match outcome {
-            "PASS" => Outcome::Passed,
-            "SKIP" => Outcome::Skipped,
-            _ => Outcome::Failed,
+            "PASS" => TestResult::Passed,
+            "SKIP" => TestResult::Skipped,
+            _ => TestResult::Failed,
         };
         // Parts of tests have a further slash in their names.
         let belongs = test.starts_with("Mesh") == (part == Part::Meshes)
-            && (part, outcome) != (Part::HttpCore, Outcome::Skipped);
+            && (part, outcome) != (Part::HttpCore, TestResult::Skipped);
         (belongs && !test.contains('/')).then_some((test, outcome, took))
     });
     let mut started = false;

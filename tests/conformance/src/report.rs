@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-use crate::verdict::{ExpectedFailure, Outcome, Verdict};
+use crate::verdict::{ExpectedFailure, TestResult, Verdict};
 
 /// Number of specs in the suite. A report with fewer specs is incomplete.
 const SPECS: usize = 28;
@@ -58,9 +58,9 @@ impl Report {
             .flat_map(|group| group.tests.iter().map(move |spec| (group, spec)))
         {
             let outcome = match (spec.passed, spec.skipped) {
-                (true, _) => Outcome::Passed,
-                (_, true) => Outcome::Skipped,
-                _ => Outcome::Failed,
+                (true, _) => TestResult::Passed,
+                (_, true) => TestResult::Skipped,
+                _ => TestResult::Failed,
             };
             let words = format!("{} ({}){}", spec.desc, group.name, spec.message);
             verdict.add(&spec.desc, outcome, words, expected);

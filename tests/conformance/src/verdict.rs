@@ -13,7 +13,7 @@ pub struct ExpectedFailure {
 
 /// How a test ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum TestResult {
     Passed,
     Failed,
     Skipped,
@@ -45,13 +45,21 @@ impl Verdict {
     }
 
     /// Adds the result of a test. `words` describe it. The tests in `expected` may fail.
-    pub(crate) fn add(&mut self, test: &str, outcome: Outcome, words: String, expected: &[ExpectedFailure]) {
+    pub(crate) fn add(
+        &mut self,
+        test: &str,
+        outcome: TestResult,
+        words: String,
+        expected: &[ExpectedFailure],
+    ) {
         let allowed = expected.iter().find(|expected| expected.description == test);
         match (outcome, allowed) {
-            (Outcome::Passed, _) => self.passed += 1,
-            (Outcome::Skipped, _) => self.skipped.push(words),
-            (Outcome::Failed, Some(expected)) => self.expected.push(format!("{words}: {}", expected.reason)),
-            (Outcome::Failed, None) => self.failed.push(words),
+            (TestResult::Passed, _) => self.passed += 1,
+            (TestResult::Skipped, _) => self.skipped.push(words),
+            (TestResult::Failed, Some(expected)) => {
+                self.expected.push(format!("{words}: {}", expected.reason))
+            }
+            (TestResult::Failed, None) => self.failed.push(words),
         }
     }
 

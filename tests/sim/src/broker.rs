@@ -12,7 +12,7 @@ use prost::Message as _;
 use tombolo_broker::command::{Batch, Command};
 use tombolo_broker::lease::LeaseTable;
 use tombolo_broker::state::{self, State};
-use tombolo_broker::stored::{Outcome, decode_batch, decode_state, encode_batch, encode_state};
+use tombolo_broker::stored::{CommandResult, decode_batch, decode_state, encode_batch, encode_state};
 use tombolo_broker::watch_log::WatchLog;
 use tombolo_clusterset::ClusterId;
 use tombolo_wire::v1;
@@ -55,7 +55,7 @@ struct Proposal {
     /// Index and term in this broker's log.
     position: Option<(u64, u64)>,
     /// Log index and outcomes, decided by another broker. They take effect once this broker has applied the index.
-    forwarded_result: Option<(u64, Vec<Outcome>)>,
+    forwarded_result: Option<(u64, Vec<CommandResult>)>,
 }
 
 #[derive(Debug)]
@@ -154,9 +154,10 @@ impl Broker {
                 },
                 _,
             ) => {
-                if let (Ok(outcomes), Some(known)) =
-                    (Outcome::decode_all(outcomes), self.proposals.get_mut(&proposal))
-                {
+                if let (Ok(outcomes), Some(known)) = (
+                    CommandResult::decode_all(outcomes),
+                    self.proposals.get_mut(&proposal),
+                ) {
                     known.forwarded_result = Some((index, outcomes));
                 }
             }
@@ -323,7 +324,7 @@ impl Broker {
             .filter(|(_, p)| p.position == Some((index, term)))
             .map(|(id, _)| *id)
             .collect();
-        let outcomes: Vec<Outcome> = applied.verdicts.into_iter().map(Outcome::from).collect();
+        let outcomes: Vec<CommandResult> = applied.verdicts.into_iter().map(CommandResult::from).collect();
         for id in ids {
             if let Some(proposal) = self.proposals.remove(&id) {
                 self.finish(proposal, outcomes.clone(), index, env);
@@ -331,7 +332,13 @@ impl Broker {
         }
     }
 
-    fn finish(&mut self, proposal: Proposal, outcomes: Vec<Outcome>, index: u64, env: &mut Environment) {
+    fn finish(
+        &mut self,
+        proposal: Proposal,
+        outcomes: Vec<CommandResult>,
+        index: u64,
+        env: &mut Environment,
+    ) {
         let here = self.node();
         match proposal.origin {
             Origin::Stream(conn) => {
@@ -369,12 +376,12 @@ impl Broker {
                 }
             }
             Origin::Call { call } => {
-                let outcomes = Outcome::encode_all(&outcomes);
+                let outcomes = CommandResult::encode_all(&outcomes);
                 env.net
                     .send(env.now, here, Node::Operator, Message::Answer { call, outcomes });
             }
             Origin::Forwarded { from, proposal } => {
-                let decided = Some((index, Outcome::encode_all(&outcomes)));
+                let decided = Some((index, CommandResult::encode_all(&outcomes)));
                 env.net.send(
                     env.now,
                     here,

@@ -39,7 +39,7 @@ const FLOWS_MAX: usize = 64;
 
 /// The state of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum FlowState {
     /// Waiting for an answer.
     Pending,
     /// A backend has accepted it.
@@ -65,7 +65,7 @@ struct Flow {
     dispatch: Dispatch,
     /// Requests without an answer, by hop.
     requests: BTreeMap<usize, Request>,
-    outcome: Outcome,
+    outcome: FlowState,
 }
 
 /// The gateway and the DNS server of one cluster.

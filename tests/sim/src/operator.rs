@@ -10,7 +10,7 @@ use rand::Rng;
 use tombolo_broker::command::{
     Batch, BrokerAddresses, ClusterChange, Command, Description, Issued, Join, Reply, RootRecord,
 };
-use tombolo_broker::stored::{Outcome, encode_batch};
+use tombolo_broker::stored::{CommandResult, encode_batch};
 use tombolo_clusterset::drain::{Rules, Schedule};
 use tombolo_clusterset::share::Share;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind, Label, ServiceKey};
@@ -288,8 +288,8 @@ impl Operator {
         let Some(done) = self.calls.remove(&call) else {
             return;
         };
-        let outcomes = Outcome::decode_all(outcomes).unwrap_or_default();
-        if matches!(outcomes.last(), Some(Outcome::Done(Reply::Issued { .. }))) {
+        let outcomes = CommandResult::decode_all(outcomes).unwrap_or_default();
+        if matches!(outcomes.last(), Some(CommandResult::Done(Reply::Issued { .. }))) {
             self.joined.extend(done.joins);
         }
     }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use tombolo_broker::command::{Command, Description, Reply};
 use tombolo_broker::publishing::{Proposal, PublishStream, RequestEffect};
 use tombolo_broker::state::{Class, State};
-use tombolo_broker::stored::Outcome;
+use tombolo_broker::stored::CommandResult;
 use tombolo_clusterset::{ClusterId, Label, Locality, ServiceKey};
 use tombolo_wire::refusal::SUPERSEDED;
 use tombolo_wire::v1;
@@ -126,7 +126,7 @@ impl Stream {
     pub fn replies(
         &mut self,
         state: &State,
-        outcomes: Vec<Outcome>,
+        outcomes: Vec<CommandResult>,
         index: u64,
         unix_ms: u64,
     ) -> Result<Vec<Body>, StreamEnd> {
@@ -155,16 +155,16 @@ impl Stream {
                 RequestEffect::Unchanged(Proposal { sequence, .. }) => replies.extend(sequence.map(accepted)),
                 RequestEffect::Proposal(Proposal { sequence, .. }) => {
                     match (outcomes.next().ok_or(DISCONNECTED)?, sequence) {
-                        (Outcome::Done(Reply::Granted { epoch }), _) => {
+                        (CommandResult::Done(Reply::Granted { epoch }), _) => {
                             self.granted = Some((epoch, index));
                             self.publishing.get_or_insert_with(|| {
                                 PublishStream::new(state, self.cluster.clone(), epoch, index)
                             });
                         }
-                        (Outcome::Done(_), Some(sequence)) => replies.push(accepted(sequence)),
-                        (Outcome::Done(_), None) => {}
+                        (CommandResult::Done(_), Some(sequence)) => replies.push(accepted(sequence)),
+                        (CommandResult::Done(_), None) => {}
                         (
-                            Outcome::Refused {
+                            CommandResult::Refused {
                                 class: Class::Precondition,
                                 message,
                             },
@@ -174,10 +174,10 @@ impl Stream {
                                 superseded: message.contains(SUPERSEDED),
                             });
                         }
-                        (Outcome::Refused { message, .. }, Some(sequence)) => {
+                        (CommandResult::Refused { message, .. }, Some(sequence)) => {
                             replies.push(rejected(sequence, message))
                         }
-                        (Outcome::Refused { .. }, None) => return Err(DISCONNECTED),
+                        (CommandResult::Refused { .. }, None) => return Err(DISCONNECTED),
                     }
                 }
             }

@@ -13,7 +13,7 @@ use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_traffic::budget::BudgetCounter;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::{Action, Backend, Budget, Retry};
-use tombolo_traffic::retry::{self, Facts, Outcome, RetryReason};
+use tombolo_traffic::retry::{self, Facts, RetryReason, TryEnd};
 use tombolo_traffic::routes::{Frontend, RouteTable};
 use tombolo_traffic::{Kind, Request, Verdict, decide};
 use tombolo_traffic_api::Policies;
@@ -311,7 +311,7 @@ impl Run {
         let mut processed = 0;
         for tries in 1.. {
             let outcome = outcome(rng);
-            processed += u32::from(outcome != Outcome::NotProcessed);
+            processed += u32::from(outcome != TryEnd::NotProcessed);
             let facts = Facts {
                 is_idempotent,
                 is_complete: rng.random_bool(0.95),
@@ -415,16 +415,16 @@ impl Run {
 }
 
 /// How a try ends.
-fn outcome(rng: &mut StdRng) -> Outcome {
-    let answered = |status| Outcome::Answered { status, grpc: None };
+fn outcome(rng: &mut StdRng) -> TryEnd {
+    let answered = |status| TryEnd::Answered { status, grpc: None };
     match rng.random_range(0..100) {
         0..60 => answered(200),
         60..75 => answered(503),
         75..80 => answered(404),
-        80..85 => Outcome::NotProcessed,
-        85..90 => Outcome::LostReused,
-        90..95 => Outcome::Lost,
-        _ => Outcome::TimedOut,
+        80..85 => TryEnd::NotProcessed,
+        85..90 => TryEnd::LostReused,
+        90..95 => TryEnd::Lost,
+        _ => TryEnd::TimedOut,
     }
 }
 

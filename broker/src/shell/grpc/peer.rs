@@ -21,7 +21,7 @@ use crate::shell::raft::message::{
 };
 use crate::shell::raft::types::{BrokerRaft, Snapshot};
 use crate::shell::renewals::renew_here;
-use crate::stored::{Outcome, decode_batch};
+use crate::stored::{CommandResult, decode_batch};
 
 /// The Peer service.
 #[derive(Debug, Clone)]
@@ -164,7 +164,7 @@ impl Peer for PeerService {
             .propose_locally(commands)
             .await
             .map_err(|error| status_of(&error))?;
-        let outcome = Outcome::encode_all(&committed.outcomes);
+        let outcome = CommandResult::encode_all(&committed.outcomes);
         Ok(Response::new(v1::ForwardReply {
             outcome,
             log_index: committed.index,

@@ -27,7 +27,7 @@ use crate::publishing::{Proposal, PublishStream, RequestEffect, description};
 use crate::shell::metrics::GaugeGuard;
 use crate::shell::raft::batcher::CommitResult;
 use crate::state::{Class, Refusal};
-use crate::stored::Outcome;
+use crate::stored::CommandResult;
 
 type Replies = ReceiverStream<Result<v1::PublishReply, Status>>;
 
@@ -378,7 +378,7 @@ impl Stream {
                     })
                 }),
                 RequestEffect::Unchanged(Proposal { sequence, key, .. }) => {
-                    self.reply(sequence, key, Outcome::Done(Reply::Done), committed.index)?
+                    self.reply(sequence, key, CommandResult::Done(Reply::Done), committed.index)?
                 }
                 RequestEffect::Proposal(Proposal { sequence, key, .. }) => match outcomes.next() {
                     Some(outcome) => self.reply(sequence, key, outcome, committed.index)?,
@@ -398,21 +398,21 @@ impl Stream {
         &self,
         sequence: Option<u64>,
         key: Option<v1::ServiceKey>,
-        outcome: Outcome,
+        outcome: CommandResult,
         log_index: u64,
     ) -> Result<Option<Body>, Status> {
         match (outcome, sequence, key) {
-            (Outcome::Done(_), sequence, _) => {
+            (CommandResult::Done(_), sequence, _) => {
                 Ok(sequence.map(|sequence| Body::Accepted(v1::PublishAccepted { sequence, log_index })))
             }
             // Only this export is refused, unless the whole stream may no longer publish.
-            (Outcome::Refused { class, message }, Some(sequence), Some(key))
+            (CommandResult::Refused { class, message }, Some(sequence), Some(key))
                 if class != Class::Precondition =>
             {
                 self.check_rights()?;
                 Ok(Some(self.rejected(sequence, Some(key), message)))
             }
-            (Outcome::Refused { class, message }, _, _) => Err(refused(class, message)),
+            (CommandResult::Refused { class, message }, _, _) => Err(refused(class, message)),
         }
     }
 }

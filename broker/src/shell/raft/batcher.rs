@@ -16,13 +16,13 @@ use crate::command::{Batch, Command};
 use crate::limits::{BATCH_MAX_BYTES, BATCH_MAX_COMMANDS, PROPOSALS_MAX};
 use crate::shell::connect::Peers;
 use crate::shell::metrics::Metrics;
-use crate::stored::{Outcome, encode_batch, encoded_len, limit, refuse};
+use crate::stored::{CommandResult, encode_batch, encoded_len, limit, refuse};
 
 /// The result of a committed and applied proposal. All its commands are in one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitResult {
-    /// Outcome of each command, in order.
-    pub outcomes: Vec<Outcome>,
+    /// CommandResult of each command, in order.
+    pub outcomes: Vec<CommandResult>,
     /// Index of the log entry. 0 if nothing was written, because a broker of the group could not read it.
     pub index: u64,
 }

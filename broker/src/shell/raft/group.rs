@@ -27,7 +27,7 @@ use crate::limits::{BATCH_MAX_BYTES, PROPOSE_TIMEOUT};
 use crate::shell::config::{Profile, Timing};
 use crate::shell::connect::{Lane, Peers};
 use crate::state::millis;
-use crate::stored::{CLOCK_CORRECTIONS, Outcome, encode_commands, limit, refuse};
+use crate::stored::{CLOCK_CORRECTIONS, CommandResult, encode_commands, limit, refuse};
 use crate::succession::Voter;
 
 /// Pause before the next attempt, unless the leadership changes earlier.
@@ -484,8 +484,8 @@ impl Group {
         let request = v1::ForwardRequest { command };
         let reply = self.peers.client(id, address, Lane::Bulk).forward(request).await;
         let reply = reply.map_err(|status| error_of(&status))?.into_inner();
-        let outcomes =
-            Outcome::decode_all(reply.outcome).map_err(|error| AttemptError::Lost(error.to_string()))?;
+        let outcomes = CommandResult::decode_all(reply.outcome)
+            .map_err(|error| AttemptError::Lost(error.to_string()))?;
         // Wait, so that the next read on this broker includes this write.
         self.wait_applied(reply.log_index).await;
         Ok(CommitResult {

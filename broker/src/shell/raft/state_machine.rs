@@ -16,7 +16,7 @@ use super::types::{BrokerRaft, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, S
 use crate::limits::WATCH_LOG_MAX;
 use crate::shell::sealed::{self, Kind};
 use crate::state::{self, EntryKey, State};
-use crate::stored::{Outcome, decode_batch, decode_state, encode_state, format_of_state};
+use crate::stored::{CommandResult, decode_batch, decode_state, encode_state, format_of_state};
 use crate::watch_log::WatchLog;
 
 /// The group's Raft.
@@ -121,7 +121,7 @@ impl Replica {
             self.publish_rights.send_replace(log_id.index);
         }
         Ok(Outcomes(
-            applied.verdicts.into_iter().map(Outcome::from).collect(),
+            applied.verdicts.into_iter().map(CommandResult::from).collect(),
         ))
     }
 

@@ -8,7 +8,7 @@ use serde::de::{Deserialize, Deserializer, Visitor};
 use serde::ser::{Serialize, Serializer};
 
 use crate::command::BrokerAddresses;
-use crate::stored::Outcome;
+use crate::stored::CommandResult;
 
 openraft::declare_raft_types!(
     /// Types of the broker group.
@@ -103,17 +103,17 @@ impl<'de> Deserialize<'de> for EncodedBatch {
 /// Outcomes of the commands of one entry, in order. Empty for Raft's own entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(into = "Vec<u8>", try_from = "Vec<u8>")]
-pub struct Outcomes(pub Vec<Outcome>);
+pub struct Outcomes(pub Vec<CommandResult>);
 
 impl From<Outcomes> for Vec<u8> {
     fn from(outcomes: Outcomes) -> Self {
-        Outcome::encode_all(&outcomes.0).to_vec()
+        CommandResult::encode_all(&outcomes.0).to_vec()
     }
 }
 
 impl TryFrom<Vec<u8>> for Outcomes {
     type Error = crate::stored::Corrupt;
     fn try_from(encoded: Vec<u8>) -> Result<Self, Self::Error> {
-        Outcome::decode_all(encoded.into()).map(Self)
+        CommandResult::decode_all(encoded.into()).map(Self)
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Progress {
 
 /// JSON kind `drain`.
 #[derive(Debug, Serialize)]
-pub(super) struct Outcome {
+pub(super) struct DrainResult {
     cluster: String,
     /// `completed`, `rolled back` or `cancelled`.
     result: &'static str,
@@ -231,7 +231,7 @@ pub(super) fn outdated_note(members: &[String]) -> Option<String> {
     })
 }
 
-impl Outcome {
+impl DrainResult {
     /// The cluster has the requested share without any step.
     pub(super) fn without_steps(watched: &DrainTarget) -> Self {
         let pinned = routes::pinning(&watched.view, &watched.cluster);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use tombolo_clusterset::drill::{Outcome, Processes, Sample};
+use tombolo_clusterset::drill::{Processes, Sample, SampleResult};
 use tombolo_clusterset::{ClusterId, Drill, Lease, LinkState, ServiceKey};
 use tombolo_wire::v1;
 
@@ -61,13 +61,13 @@ pub(super) fn with_failure_at_kill(drill: &Drill, received_unix_us: u64, killed_
 pub(super) fn samples(report: &v1::DrillReport) -> Vec<Sample> {
     let outcome = |sample: &v1::DrillSample| {
         if sample.served_by.is_empty() {
-            return Outcome::Failed {
+            return SampleResult::Failed {
                 reason: sample.failure.clone(),
             };
         }
         match ClusterId::parse(&sample.served_by) {
-            Ok(cluster) => Outcome::Served { cluster },
-            Err(error) => Outcome::Failed {
+            Ok(cluster) => SampleResult::Served { cluster },
+            Err(error) => SampleResult::Failed {
                 reason: format!("invalid cluster id in the sample: {error}"),
             },
         }
@@ -217,7 +217,7 @@ pub(super) mod tests {
         };
         let failed: Vec<bool> = samples(&report)
             .iter()
-            .map(|sample| matches!(sample.outcome, Outcome::Failed { .. }))
+            .map(|sample| matches!(sample.outcome, SampleResult::Failed { .. }))
             .collect();
         assert_eq!(failed, [false, true, true]);
     }

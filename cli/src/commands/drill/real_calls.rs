@@ -157,7 +157,7 @@ impl RealCalls {
 #[cfg(test)]
 pub(super) mod tests {
     use tombolo_clusterset::DrillKind;
-    use tombolo_clusterset::evidence::{Count, CountedCall, Outcome};
+    use tombolo_clusterset::evidence::{CallClass, Count, CountedCall};
 
     use super::super::plan::tests::drill;
     use super::*;
@@ -165,12 +165,12 @@ pub(super) mod tests {
     use crate::operator::callers::tests::report;
 
     /// East is the target. Each of `reporting` has 50 calls that succeed before the failure, and 50 with `outcome` during it.
-    pub(crate) fn real_calls(kind: DrillKind, reporting: &[&str], outcome: Outcome) -> RealCalls {
+    pub(crate) fn real_calls(kind: DrillKind, reporting: &[&str], outcome: CallClass) -> RealCalls {
         let drill = drill(kind);
         let mut calls = DrillCalls::new(drill.id);
 
         for (tally, server, outcome) in [
-            (&mut calls.baseline, "east", Outcome::Success),
+            (&mut calls.baseline, "east", CallClass::Success),
             (&mut calls.failure, "west", outcome),
         ] {
             for _ in 0..50 {
@@ -196,14 +196,14 @@ pub(super) mod tests {
     #[test]
     fn callers_in_a_cluster_that_is_cut_off_do_not_count() {
         for (kind, expected) in [(DrillKind::ClusterDown, 50), (DrillKind::ServiceDown, 100)] {
-            let real = real_calls(kind, &["east", "west"], Outcome::Success);
+            let real = real_calls(kind, &["east", "west"], CallClass::Success);
             assert_eq!(real.calls.failure.total.calls, expected, "{kind:?}");
         }
     }
 
     #[test]
     fn missing_evidence_is_named() {
-        let notes = real_calls(DrillKind::ClusterDown, &[], Outcome::Success)
+        let notes = real_calls(DrillKind::ClusterDown, &[], CallClass::Success)
             .result(&drill(DrillKind::ClusterDown))
             .notes;
 

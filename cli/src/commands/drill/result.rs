@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tombolo_clusterset::drill::{
-    BUCKET, DrillVerdict, Outcome, Sample, judge, judge_http_fault, judge_real_calls,
+    BUCKET, DrillVerdict, Sample, SampleResult, judge, judge_http_fault, judge_real_calls,
 };
 use tombolo_clusterset::{Drill, DrillKind};
 use tombolo_proxy::drill::plan::Schedule;
@@ -269,7 +269,7 @@ fn verdict_and_reason(verdict: &DrillVerdict) -> (&'static str, String) {
 fn failures(samples: &[Sample]) -> BTreeMap<String, u64> {
     let mut failures = BTreeMap::new();
     for sample in samples {
-        if let Outcome::Failed { reason } = &sample.outcome {
+        if let SampleResult::Failed { reason } = &sample.outcome {
             *failures.entry(reason.clone()).or_default() += 1;
         }
     }
@@ -404,7 +404,7 @@ pub(super) mod tests {
 
     #[test]
     fn real_calls_can_fail_a_drill_whose_own_calls_succeed() {
-        use tombolo_clusterset::evidence::Outcome::{NotFound, Success};
+        use tombolo_clusterset::evidence::CallClass::{NotFound, Success};
 
         for (outcome, verdict, line) in [
             (

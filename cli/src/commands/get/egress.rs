@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use serde::Serialize;
 use tombolo_clusterset::calls::CallsAnswer;
-use tombolo_clusterset::egress::{EgressCalls, EgressCount, OTHER_HOSTS, Outcome};
+use tombolo_clusterset::egress::{EgressCalls, EgressCount, EgressDecision, OTHER_HOSTS};
 use tombolo_traffic_tools::proposal::{Proposal, propose};
 
 use super::text_or_dash;
@@ -87,9 +87,9 @@ fn completeness(cluster: &str, answers: &[CallsAnswer]) -> String {
 fn as_table(items: &[EgressItem]) -> String {
     let rows = items.iter().map(|EgressItem { cluster, row }| {
         let tone = match row.call.outcome {
-            Outcome::Listed => Tone::Good,
-            Outcome::Unlisted => Tone::Warn,
-            Outcome::Refused => Tone::Bad,
+            EgressDecision::Listed => Tone::Good,
+            EgressDecision::Unlisted => Tone::Warn,
+            EgressDecision::Refused => Tone::Bad,
         };
         [
             cluster.clone(),

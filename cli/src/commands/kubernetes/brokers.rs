@@ -48,7 +48,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result in the format of `-o json`.
 #[derive(Debug, Serialize)]
-struct Outcome {
+struct InstalledBrokers {
     clusterset: String,
     context: String,
     brokers: Vec<String>,
@@ -142,7 +142,7 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
     }
 
     let brokers: BTreeMap<u64, SocketAddr> = all.iter().map(|(id, addresses)| (*id, addresses.api)).collect();
-    let outcome = Outcome {
+    let outcome = InstalledBrokers {
         clusterset: options.clusterset.to_string(),
         context: cluster.context().to_owned(),
         brokers: brokers.values().map(ToString::to_string).collect(),
@@ -447,7 +447,7 @@ async fn ask(mut connector: BrokerConnector) -> Option<AnsweringGroup> {
     })
 }
 
-fn summary(outcome: &Outcome) -> String {
+fn summary(outcome: &InstalledBrokers) -> String {
     // The variable must also work in other folders. The shell expands `$PWD`, even if it has spaces.
     let identity = Path::new("$PWD").join(&outcome.identity);
     format!(

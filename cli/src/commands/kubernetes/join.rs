@@ -24,7 +24,7 @@ use crate::output::{print, warn};
 
 /// The result in the format of `-o json`.
 #[derive(Debug, Serialize)]
-pub(super) struct Outcome {
+pub(super) struct JoinResult {
     pub(super) cluster: String,
     pub(super) context: String,
     pub(super) dry_run: bool,
@@ -155,7 +155,7 @@ pub(super) fn finish(
         resolves,
     } = report;
     let is_refused = verdict(&findings) == Verdict::Fail;
-    let outcome = Outcome {
+    let outcome = JoinResult {
         cluster: request.options.cluster.to_string(),
         context: cluster.context().to_owned(),
         dry_run: request.dry_run,
@@ -177,7 +177,7 @@ pub(super) fn finish(
     })
 }
 
-fn summary(outcome: &Outcome, request: &JoinRequest) -> String {
+fn summary(outcome: &JoinResult, request: &JoinRequest) -> String {
     let count = |change: Change| {
         outcome
             .objects

@@ -15,7 +15,7 @@ use crate::output::{confirm, print};
 
 /// The result in the format of `-o json`.
 #[derive(Debug, Serialize)]
-struct Outcome {
+struct LeaveResult {
     cluster: Option<String>,
     context: String,
     dry_run: bool,
@@ -64,7 +64,7 @@ pub(crate) async fn run(target: &Target, context: &str, args: &Leave) -> Result<
         deleted,
         dns_by_hand,
     } = leave(&cluster, &request, &mut progress).await?;
-    let outcome = Outcome {
+    let outcome = LeaveResult {
         cluster: id.map(|id| id.to_string()),
         context: context.to_owned(),
         dry_run: args.dry_run,
@@ -77,7 +77,7 @@ pub(crate) async fn run(target: &Target, context: &str, args: &Leave) -> Result<
     })
 }
 
-fn summary(outcome: &Outcome, is_evicted: bool) -> String {
+fn summary(outcome: &LeaveResult, is_evicted: bool) -> String {
     if outcome.dry_run {
         return "nothing changed".to_owned();
     }
@@ -147,7 +147,7 @@ mod tests {
             (Some("west"), true, false),
             (None, false, false),
         ] {
-            let outcome = Outcome {
+            let outcome = LeaveResult {
                 cluster: cluster.map(str::to_owned),
                 context: "west".to_owned(),
                 dry_run: false,

@@ -55,7 +55,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tombolo_daemon::seam::clock::count_only_idle_time;
     use tombolo_daemon::seam::net::TestAddresses;
-    use tombolo_install::verify::trials::{Check, Outcome, Symptom};
+    use tombolo_install::verify::trials::{Check, Symptom, TrialResult};
 
     use super::*;
 
@@ -69,7 +69,7 @@ mod tests {
         addresses
     }
 
-    async fn run(server: SocketAddr, cluster: &str, checks: &[Check], patience_ms: u64) -> Vec<Outcome> {
+    async fn run(server: SocketAddr, cluster: &str, checks: &[Check], patience_ms: u64) -> Vec<TrialResult> {
         let trial = |check: &Check| Trial {
             check: *check,
             name: String::new(),
@@ -83,7 +83,7 @@ mod tests {
             .await
     }
 
-    fn symptoms(outcomes: Vec<Outcome>) -> Vec<Symptom> {
+    fn symptoms(outcomes: Vec<TrialResult>) -> Vec<Symptom> {
         outcomes
             .into_iter()
             .map(|outcome| outcome.unwrap_err().symptom)

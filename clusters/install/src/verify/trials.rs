@@ -108,7 +108,7 @@ pub struct Figures {
 }
 
 /// The result of a trial.
-pub type Outcome = Result<Figures, Failure>;
+pub type TrialResult = Result<Figures, Failure>;
 
 /// A check between two clusters, which are given by their numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,5 +120,5 @@ pub struct Row {
     /// What was tried.
     pub check: Check,
     /// The result.
-    pub outcome: Outcome,
+    pub outcome: TrialResult,
 }

@@ -96,7 +96,7 @@ impl PolicyState {
     /// Reads an object of `kind`. None for kinds whose status belongs to others.
     #[must_use]
     pub fn read(kind: Kind, metadata: &ObjectMeta, data: &Value) -> Option<Self> {
-        if !is_route(kind) && !kind.has_stand_in() && kind.group() != Kind::TrafficPolicy.group() {
+        if !is_route(kind) && !kind.has_substitute() && kind.group() != Kind::TrafficPolicy.group() {
             return None;
         }
         let namespace = metadata.namespace.as_deref().unwrap_or_default();
@@ -172,7 +172,7 @@ impl PolicyState {
     ) -> Option<Value> {
         let (field, next) = if is_route(kind) {
             ("parents", self.parents(review, exists, now))
-        } else if kind.has_stand_in() {
+        } else if kind.has_substitute() {
             let verdicts = review.problem.map(|_| (ACCEPTED, accepted(review)));
             (
                 "conditions",

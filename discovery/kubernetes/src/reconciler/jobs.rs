@@ -51,7 +51,7 @@ pub enum WriteResult {
 
 /// The results of a job.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct JobResult {
     pub item: WorkItem,
     /// The attempted writes with their results, in order.
     pub results: Vec<(Action, Result<WriteResult, Failure>)>,
@@ -300,8 +300,8 @@ impl Reconciler {
     }
 
     /// Handles the results of a job.
-    pub fn finish_job(&mut self, outcome: Outcome, now: Instant, rng: &mut impl Rng) {
-        let Outcome {
+    pub fn finish_job(&mut self, outcome: JobResult, now: Instant, rng: &mut impl Rng) {
+        let JobResult {
             item,
             results,
             aborted,

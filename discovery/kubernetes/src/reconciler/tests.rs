@@ -76,12 +76,12 @@ impl Test {
     }
 
     /// Executes `job` without passing the result to the reconciler.
-    fn execute(&mut self, job: Job) -> Outcome {
+    fn execute(&mut self, job: Job) -> JobResult {
         let results = job.actions.into_iter().map(|action| {
             let result = self.write(&action);
             (action, result)
         });
-        Outcome {
+        JobResult {
             results: results.collect(),
             item: job.item,
             aborted: false,
@@ -187,7 +187,7 @@ impl Test {
         })
     }
 
-    fn finish(&mut self, outcome: Outcome, ms: u64) {
+    fn finish(&mut self, outcome: JobResult, ms: u64) {
         let now = self.begin + Duration::from_millis(ms);
         self.reconciler.finish_job(outcome, now, &mut self.rng);
     }
@@ -321,7 +321,7 @@ fn deleted_service_requests_its_previous_address_several_times() {
             panic!("{action:?}");
         };
         requested.push(service.ips.clone());
-        let rejected = Outcome {
+        let rejected = JobResult {
             item: job.item,
             results: vec![(action, Err(Failure::AddressTaken("allocated".into())))],
             aborted: false,
@@ -558,7 +558,7 @@ fn slice_deleted_by_another_job_is_written_again() {
     let uid = identity.uid.clone();
     test.slices.clear();
     let deleted = WriteResult::SliceDeleted { id: id.clone(), uid };
-    let outcome = Outcome {
+    let outcome = JobResult {
         item: WorkItem::InvalidSlice(id.clone()),
         results: vec![(Action::DeleteInvalidSlice { id, identity }, Ok(deleted))],
         aborted: false,
@@ -586,7 +586,7 @@ fn only_writes_that_failed_as_unreachable_are_retried_at_once() {
             failures += 1;
             assert!(failures < 1_000, "a failed job is never delayed");
             let failed = job.actions.into_iter().take(1);
-            let outcome = Outcome {
+            let outcome = JobResult {
                 results: failed.map(|action| (action, Err(failure()))).collect(),
                 item: job.item,
                 aborted: true,

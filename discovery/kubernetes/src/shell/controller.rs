@@ -39,7 +39,7 @@ use super::watches::WatchMessage;
 use super::withdrawal;
 use crate::limit::ConcurrencyLimit;
 use crate::peers::Peer;
-use crate::reconciler::{Notice, Observation, Outcome, PortRecords, Reconciler};
+use crate::reconciler::{JobResult, Notice, Observation, PortRecords, Reconciler};
 
 /// Watch messages per iteration. A burst of events leads to one plan, and timers are not delayed for long.
 const WATCH_BATCH: usize = 512;
@@ -94,7 +94,7 @@ pub(super) struct Controller {
 struct LoopState {
     rng: StdRng,
     /// Running jobs. Each has one request in flight.
-    jobs: JoinSet<Outcome>,
+    jobs: JoinSet<JobResult>,
     concurrency: ConcurrencyLimit,
     port_records: JoinSet<Result<PortRecords, String>>,
     /// At most one review of all traffic policies.

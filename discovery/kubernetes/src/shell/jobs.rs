@@ -11,10 +11,10 @@ use super::limiter::Limiter;
 use super::metrics::Metrics;
 use super::writes::execute;
 use crate::failure::Failure;
-use crate::reconciler::{Job, Outcome};
+use crate::reconciler::{Job, JobResult};
 
 /// Logs once for each kind of write that a permission is missing, and once that it was granted.
-pub(super) fn log_missing_permissions(outcome: &Outcome, forbidden: &mut BTreeSet<&'static str>) {
+pub(super) fn log_missing_permissions(outcome: &JobResult, forbidden: &mut BTreeSet<&'static str>) {
     for (action, result) in &outcome.results {
         let write = action.metric_label();
         match result {
@@ -49,7 +49,7 @@ pub(super) async fn run_job(
     term: Term,
     seams: Seams,
     metrics: Metrics,
-) -> Outcome {
+) -> JobResult {
     let mut results = Vec::with_capacity(job.actions.len());
     let mut aborted = false;
     for action in job.actions {
@@ -77,7 +77,7 @@ pub(super) async fn run_job(
             break;
         }
     }
-    Outcome {
+    JobResult {
         item: job.item,
         results,
         aborted,

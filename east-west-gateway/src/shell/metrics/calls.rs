@@ -10,7 +10,7 @@ use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::call_result::CallEnd;
-use tombolo_clusterset::evidence::Outcome;
+use tombolo_clusterset::evidence::CallClass;
 
 /// Most services with their own three series. They take about 1 MB of `/metrics`.
 const SERVICES_MAX: usize = 2_000;
@@ -52,8 +52,8 @@ impl Calls {
 impl Counts {
     fn add(&mut self, end: CallEnd) {
         match end.outcome() {
-            Outcome::Failure => self.failed += 1,
-            Outcome::Silence => self.abandoned += 1,
+            CallClass::Failure => self.failed += 1,
+            CallClass::Silence => self.abandoned += 1,
             _ => self.served += 1,
         }
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rand::Rng;
 
 use crate::call_result::{CallEnd, CallResult};
-use crate::evidence::Outcome;
+use crate::evidence::CallClass;
 
 /// An estimate loses two thirds of its weight in this time. The largest difference is gone after three times
 /// as long.
@@ -105,7 +105,7 @@ impl Load {
 
         // An endpoint that fails or refuses work is quick, but must not attract more.
         let latency = match result.end.outcome() {
-            Outcome::Failure | Outcome::RateLimit => result.wait.max(FAILURE),
+            CallClass::Failure | CallClass::RateLimit => result.wait.max(FAILURE),
             _ => result.wait,
         };
         let seen = (latency + NOISE).as_secs_f32().ln();

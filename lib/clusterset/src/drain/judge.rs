@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::{Drain, Rules, compat, millis};
-use crate::evidence::{self, Budgets, CALLS_MIN, Count, Move, Outcome};
+use crate::evidence::{self, Budgets, CALLS_MIN, CallClass, Count, Move};
 use crate::name::ServiceKey;
 use crate::select::SHARE_ALL;
 use crate::steering::ALL_PERCENT;
@@ -89,14 +89,14 @@ pub(super) fn unproven(drain: &Drain) -> BTreeSet<ServiceKey> {
     let is_unproven = |service: &&ServiceKey| {
         let now = last.services.get(*service).copied().unwrap_or_default();
         let is_suspect = match baseline.services.get(*service) {
-            Some(before) => match before.of(Outcome::Success) {
+            Some(before) => match before.of(CallClass::Success) {
                 0 => false,
                 successes => successes >= CALLS_MIN || now.unanswered > 0,
             },
             None => now.unanswered > 0,
         };
 
-        let lacks_success = (is_suspect && now.of(Outcome::Success) == 0)
+        let lacks_success = (is_suspect && now.of(CallClass::Success) == 0)
             || step.is_some_and(|step| step.has_suspect_caller(service));
         lacks_success && !drain.staying.contains(*service)
     };

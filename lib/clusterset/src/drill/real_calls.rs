@@ -95,10 +95,10 @@ pub fn judge_real_calls(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::evidence::{Count, CountedCall, Outcome, Tally};
+    use crate::evidence::{CallClass, Count, CountedCall, Tally};
     use crate::fixtures::{id, key};
 
-    fn tally(outcome: Outcome) -> Tally {
+    fn tally(outcome: CallClass) -> Tally {
         let mut tally = Tally::default();
         for _ in 0..20 {
             tally.count(CountedCall {
@@ -115,9 +115,9 @@ mod tests {
     fn only_calls_after_the_failover_time_fail_a_drill() {
         let mut calls = DrillCalls {
             drill: DrillId(1),
-            baseline: tally(Outcome::Success),
-            transition: tally(Outcome::Failure),
-            failure: tally(Outcome::Success),
+            baseline: tally(CallClass::Success),
+            transition: tally(CallClass::Failure),
+            failure: tally(CallClass::Success),
             resets: 7,
         };
         assert_eq!(
@@ -125,7 +125,7 @@ mod tests {
             DrillVerdict::Passed
         );
 
-        calls.failure = tally(Outcome::Denial);
+        calls.failure = tally(CallClass::Denial);
         let verdict = judge_real_calls(DrillVerdict::Passed, &calls, &id("west"), None);
         assert!(matches!(verdict, DrillVerdict::Failed { why } if why.contains("were denied")));
     }
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn silence_without_a_baseline_fails_a_drill_only_after_a_reset() {
         let mut calls = DrillCalls {
-            failure: tally(Outcome::Silence),
+            failure: tally(CallClass::Silence),
             ..DrillCalls::new(DrillId(1))
         };
         let verdict = judge_real_calls(DrillVerdict::Passed, &calls, &id("west"), None);

@@ -29,7 +29,7 @@ const FAILURE_START_SLACK: Duration = Duration::from_millis(250);
 
 /// How a request ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum SampleResult {
     /// An endpoint of this cluster answered.
     Served {
         /// The cluster of the endpoint.
@@ -50,7 +50,7 @@ pub struct Sample {
     /// End, microseconds from the start of the drill.
     pub ended_us: u64,
     /// How it ended.
-    pub outcome: Outcome,
+    pub outcome: SampleResult,
 }
 
 impl Sample {
@@ -61,14 +61,14 @@ impl Sample {
     }
 
     fn failed(&self) -> bool {
-        matches!(self.outcome, Outcome::Failed { .. })
+        matches!(self.outcome, SampleResult::Failed { .. })
     }
 
     /// The status with which a server has refused the request.
     fn status(&self) -> Option<u16> {
         match &self.outcome {
-            Outcome::Failed { reason } => reason.strip_prefix("HTTP status ")?.get(..3)?.parse().ok(),
-            Outcome::Served { .. } => None,
+            SampleResult::Failed { reason } => reason.strip_prefix("HTTP status ")?.get(..3)?.parse().ok(),
+            SampleResult::Served { .. } => None,
         }
     }
 
@@ -79,8 +79,8 @@ impl Sample {
 
     fn served_by(&self) -> Option<&ClusterId> {
         match &self.outcome {
-            Outcome::Served { cluster } => Some(cluster),
-            Outcome::Failed { .. } => None,
+            SampleResult::Served { cluster } => Some(cluster),
+            SampleResult::Failed { .. } => None,
         }
     }
 }
@@ -246,7 +246,7 @@ impl Baseline {
         let lost = samples
             .iter()
             .filter(|sample| sample.is_lost() && sample.started_us < phases.failure_start);
-        if let Some(Outcome::Failed { reason }) = lost
+        if let Some(SampleResult::Failed { reason }) = lost
             .min_by_key(|sample| sample.started_us)
             .map(|sample| &sample.outcome)
         {
@@ -335,7 +335,7 @@ fn verdict(
         .iter()
         .filter(|sample| sample.is_lost() && sample.ended_us >= phases.failure_start)
         .collect();
-    if let Some(Outcome::Failed { reason }) = after.first().map(|sample| &sample.outcome) {
+    if let Some(SampleResult::Failed { reason }) = after.first().map(|sample| &sample.outcome) {
         return DrillVerdict::Failed {
             why: format!(
                 "{} requests failed that were not in flight when the failure began; the first error: {reason}",
@@ -383,7 +383,7 @@ fn tally<'s>(drill: &Drill, samples: impl Iterator<Item = &'s Sample>) -> Tally 
             service: Some(&drill.service),
             served_by: None,
             is_request: true,
-            count: Count::one(evidence::Outcome::of_response(
+            count: Count::one(evidence::CallClass::of_response(
                 sample.status().unwrap_or(200),
                 None,
             )),

@@ -4,7 +4,7 @@ use super::Latency;
 
 /// How a call has ended for its caller, after retries and failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outcome {
+pub enum CallClass {
     /// A status below 400, or a connection that works.
     Success,
     /// A status from 500, or a connection that was refused, or reset before its first answer.
@@ -21,8 +21,8 @@ pub enum Outcome {
     Silence,
 }
 
-impl Outcome {
-    /// All but [`Outcome::Success`].
+impl CallClass {
+    /// All but [`CallClass::Success`].
     pub const UNSUCCESSFUL: [Self; 6] = [
         Self::Failure,
         Self::Denial,
@@ -79,17 +79,17 @@ impl Outcome {
 pub struct Count {
     /// Requests and connections.
     pub calls: u64,
-    /// See [`Outcome::Failure`].
+    /// See [`CallClass::Failure`].
     pub failures: u64,
-    /// See [`Outcome::Denial`].
+    /// See [`CallClass::Denial`].
     pub denied: u64,
-    /// See [`Outcome::NotFound`].
+    /// See [`CallClass::NotFound`].
     pub not_found: u64,
-    /// See [`Outcome::RateLimit`].
+    /// See [`CallClass::RateLimit`].
     pub limited: u64,
-    /// See [`Outcome::Rejection`].
+    /// See [`CallClass::Rejection`].
     pub rejected: u64,
-    /// See [`Outcome::Silence`].
+    /// See [`CallClass::Silence`].
     pub unanswered: u64,
     /// Those that were answered at the beginning of the baseline, when no call could be overdue yet.
     pub early: u64,
@@ -104,39 +104,39 @@ pub struct Count {
 impl Count {
     /// One call.
     #[must_use]
-    pub fn one(outcome: Outcome) -> Self {
+    pub fn one(outcome: CallClass) -> Self {
         let is = |other| u64::from(outcome == other);
 
         Self {
             calls: 1,
-            failures: is(Outcome::Failure),
-            denied: is(Outcome::Denial),
-            not_found: is(Outcome::NotFound),
-            limited: is(Outcome::RateLimit),
-            rejected: is(Outcome::Rejection),
-            unanswered: is(Outcome::Silence),
+            failures: is(CallClass::Failure),
+            denied: is(CallClass::Denial),
+            not_found: is(CallClass::NotFound),
+            limited: is(CallClass::RateLimit),
+            rejected: is(CallClass::Rejection),
+            unanswered: is(CallClass::Silence),
             ..Self::default()
         }
     }
 
     /// The calls with this outcome.
     #[must_use]
-    pub fn of(&self, outcome: Outcome) -> u64 {
+    pub fn of(&self, outcome: CallClass) -> u64 {
         match outcome {
-            Outcome::Success => self.calls - self.unsuccessful(),
-            Outcome::Failure => self.failures,
-            Outcome::Denial => self.denied,
-            Outcome::NotFound => self.not_found,
-            Outcome::RateLimit => self.limited,
-            Outcome::Rejection => self.rejected,
-            Outcome::Silence => self.unanswered,
+            CallClass::Success => self.calls - self.unsuccessful(),
+            CallClass::Failure => self.failures,
+            CallClass::Denial => self.denied,
+            CallClass::NotFound => self.not_found,
+            CallClass::RateLimit => self.limited,
+            CallClass::Rejection => self.rejected,
+            CallClass::Silence => self.unanswered,
         }
     }
 
     /// The calls with any other outcome than success.
     #[must_use]
     pub fn unsuccessful(&self) -> u64 {
-        let counts = Outcome::UNSUCCESSFUL.map(|outcome| self.of(outcome));
+        let counts = CallClass::UNSUCCESSFUL.map(|outcome| self.of(outcome));
         counts.into_iter().fold(0, u64::saturating_add).min(self.calls)
     }
 
@@ -174,19 +174,23 @@ mod tests {
     #[test]
     fn every_answer_has_a_class() {
         for (status, grpc, expected) in [
-            (200, None, Outcome::Success),
-            (304, None, Outcome::Success),
-            (200, Some(0), Outcome::Success),
-            (503, None, Outcome::Failure),
-            (200, Some(14), Outcome::Failure),
-            (403, None, Outcome::Denial),
-            (200, Some(16), Outcome::Denial),
-            (404, None, Outcome::NotFound),
-            (200, Some(8), Outcome::RateLimit),
-            (409, None, Outcome::Rejection),
-            (200, Some(3), Outcome::Rejection),
+            (200, None, CallClass::Success),
+            (304, None, CallClass::Success),
+            (200, Some(0), CallClass::Success),
+            (503, None, CallClass::Failure),
+            (200, Some(14), CallClass::Failure),
+            (403, None, CallClass::Denial),
+            (200, Some(16), CallClass::Denial),
+            (404, None, CallClass::NotFound),
+            (200, Some(8), CallClass::RateLimit),
+            (409, None, CallClass::Rejection),
+            (200, Some(3), CallClass::Rejection),
         ] {
-            assert_eq!(Outcome::of_response(status, grpc), expected, "{status} {grpc:?}");
+            assert_eq!(
+                CallClass::of_response(status, grpc),
+                expected,
+                "{status} {grpc:?}"
+            );
             assert_eq!(Count::one(expected).of(expected), 1);
         }
     }

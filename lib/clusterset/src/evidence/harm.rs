@@ -2,7 +2,7 @@
 //!
 //! Every broker must come to the same result, so there are only whole numbers here.
 
-use super::{Count, Outcome, Tally};
+use super::{CallClass, Count, Tally};
 use crate::name::ServiceKey;
 use crate::select::SHARE_ALL;
 use crate::share::Share;
@@ -114,7 +114,7 @@ pub(super) fn is_worse_place(origin: &Count, moved: &Count) -> bool {
 /// A kind of unsuccessful calls.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
-    Only(Outcome),
+    Only(CallClass),
     /// All that got an answer.
     Any,
 }
@@ -129,7 +129,7 @@ struct Sample {
 impl Kind {
     fn sample(self, count: &Count) -> Sample {
         let (hits, calls) = match self {
-            Self::Only(Outcome::Silence) => (count.unanswered, count.calls.saturating_sub(count.early)),
+            Self::Only(CallClass::Silence) => (count.unanswered, count.calls.saturating_sub(count.early)),
             Self::Only(outcome) => (count.of(outcome), count.answered()),
             Self::Any => (
                 count.unsuccessful().saturating_sub(count.unanswered),
@@ -168,7 +168,7 @@ fn worse_kind(before: &Count, now: &Count, tolerance: u32) -> Option<(Kind, [Sam
 }
 
 fn worse_kinds(before: &Count, now: &Count, tolerance: u32) -> impl Iterator<Item = (Kind, [Sample; 2])> {
-    let kinds = Outcome::UNSUCCESSFUL.map(Kind::Only).into_iter();
+    let kinds = CallClass::UNSUCCESSFUL.map(Kind::Only).into_iter();
 
     kinds
         .chain([Kind::Any])
@@ -228,12 +228,12 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
-    use super::Outcome::{Denial, Failure, NotFound, RateLimit, Silence, Success};
+    use super::CallClass::{Denial, Failure, NotFound, RateLimit, Silence, Success};
     use super::*;
     use crate::evidence::CountedCall;
     use crate::fixtures::{id, key};
 
-    type Calls<'a> = &'a [(&'a str, Outcome, u64)];
+    type Calls<'a> = &'a [(&'a str, CallClass, u64)];
 
     fn add(tally: &mut Tally, calls: Calls<'_>) {
         for (cluster, outcome, number) in calls {
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn no_baseline_is_too_small_to_show_that_half_of_the_calls_fail() {
-        for outcome in Outcome::UNSUCCESSFUL {
+        for outcome in CallClass::UNSUCCESSFUL {
             let now = tally(&[("east", Success, 150), ("east", outcome, 150)]);
             for calls in 0..50 {
                 let before = tally(&[("west", Success, calls)]);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::harm::{SERVER_TOLERANCE, caller_harm, harm, is_worse, is_worse_place};
-use super::{CALLS_MIN, CallerCount, Count, Outcome, Tally};
+use super::{CALLS_MIN, CallClass, CallerCount, Count, Tally};
 use crate::name::{ClusterId, ServiceKey};
 use crate::share::Share;
 
@@ -134,7 +134,7 @@ impl Move<'_> {
         self.callers(service).any(|(_, calls)| {
             calls.before.unsuccessful() == 0
                 && calls.moved.calls >= SUSPECT_CALLS
-                && calls.moved.of(Outcome::Success) == 0
+                && calls.moved.of(CallClass::Success) == 0
         })
     }
 

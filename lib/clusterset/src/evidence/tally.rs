@@ -246,7 +246,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::evidence::Outcome;
+    use crate::evidence::CallClass;
     use crate::fixtures::{id, key};
 
     #[test]
@@ -256,7 +256,7 @@ mod tests {
             number: 0,
             report_every: Duration::from_secs(1),
         });
-        for (number, outcome) in Outcome::UNSUCCESSFUL.into_iter().enumerate() {
+        for (number, outcome) in CallClass::UNSUCCESSFUL.into_iter().enumerate() {
             let call = CountedCall {
                 service: Some(&key(&format!("shop/s{number}"))),
                 served_by: Some(&id("east")),

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::losses::Losses;
 use super::request::{Request, RequestError};
-use crate::capacity::{Capacity, Pace};
+use crate::capacity::{Capacity, Ramp};
 use crate::drain::{Exporters, Site};
 use crate::drill::Drill;
 use crate::export::{Export, ExportRecord};
@@ -170,23 +170,23 @@ fn for_price(own: &Site<'_>, others: &[Site<'_>]) -> u32 {
     pods.reduce(u32::saturating_add).map_or(0, |pods| pods.max(1))
 }
 
-/// The pace of each cluster in `import` that Tombolo scales, and that is cheaper than another one.
+/// The ramp of each cluster in `import` that Tombolo scales, and that is cheaper than another one.
 #[must_use]
-pub fn paces(import: &Import, records: &[&ExportRecord]) -> BTreeMap<ClusterId, Pace> {
+pub fn ramps(import: &Import, records: &[&ExportRecord]) -> BTreeMap<ClusterId, Ramp> {
     if !prefers_cheapest(&import.spec) {
         return BTreeMap::new();
     }
     let highest = import.clusters.values().map(|one| cost(one.steering)).max();
 
-    let pace = |ExportRecord { export, .. }: &ExportRecord| {
+    let ramp = |ExportRecord { export, .. }: &ExportRecord| {
         let is_cheaper = Some(cost(import.clusters.get(&export.cluster)?.steering)) < highest;
         let capacity = export.capacity.filter(|_| is_cheaper)?;
         Some((
             export.cluster.clone(),
-            Pace::of(capacity, export.ready_replicas()),
+            Ramp::of(capacity, export.ready_replicas()),
         ))
     };
-    records.iter().copied().filter_map(pace).collect()
+    records.iter().copied().filter_map(ramp).collect()
 }
 
 fn cost(steering: Steering) -> Cost {

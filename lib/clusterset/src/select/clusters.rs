@@ -3,7 +3,7 @@
 //! Equally near clusters form a group, and share its flows by weight times healthy endpoints. Each group has one *capacity*: the
 //! share of the flows that it can take. Flows fill the groups in the order of preference.
 //!
-//! Readiness, ejection, a failback and a pace can lower a capacity, but never below the group's share of all healthy endpoints. So
+//! Readiness, ejection, a failback and a ramp can lower a capacity, but never below the group's share of all healthy endpoints. So
 //! all flows find a place. For example, five of 20 local pods are ready, and a standby has one. The local pods could take half of
 //! the flows, but they keep five sixths.
 //!
@@ -11,7 +11,7 @@
 
 use super::spill::{divide, part};
 use super::{Rank, SHARE_ALL};
-use crate::capacity::Pace;
+use crate::capacity::Ramp;
 use crate::steering::{ALL_PERCENT, DEFAULT_WEIGHT};
 
 /// What one cluster offers. The last ranks, which mix clusters, count as one cluster each.
@@ -26,7 +26,7 @@ pub(super) struct Offer {
     pub(super) healthy: usize,
     pub(super) weight: u16,
     /// Set if it is cheaper than others, and its flows wait for its pods.
-    pub(super) pace: Option<Pace>,
+    pub(super) ramp: Option<Ramp>,
     pub(super) accepted_percent: u8,
     /// The progress of its gradual failback, if one runs.
     pub(super) returned_percent: Option<u8>,
@@ -81,7 +81,7 @@ fn fill(offers: &[Offer], serves: impl Fn(&Offer) -> bool, needed: Option<usize>
         let by_size = part(size, size_of(&order), SHARE_ALL.into());
         let of_each = group.iter().map(|at| offers[*at].capacity_from(by_size));
         let of_load = |share: u32| share * load / SHARE_ALL;
-        let mut capacity = of_load(of_each.max().unwrap_or(0).min(paced_share(offers, group, &order)));
+        let mut capacity = of_load(of_each.max().unwrap_or(0).min(ramp_share(offers, group, &order)));
 
         // Flows that fail over must not overload the next group. Its endpoints take as many again as they usually have.
         if let Some(needed) = needed
@@ -109,14 +109,14 @@ fn fill(offers: &[Offer], serves: impl Fn(&Offer) -> bool, needed: Option<usize>
     shares
 }
 
-/// The highest share that its pace allows `group`, which is a part of `all`.
-fn paced_share(offers: &[Offer], group: &[usize], all: &[usize]) -> u32 {
+/// The highest share that its ramp allows `group`, which is a part of `all`.
+fn ramp_share(offers: &[Offer], group: &[usize], all: &[usize]) -> u32 {
     let healthy = |some: &[usize]| some.iter().map(|at| offers[*at].healthy).sum();
-    match group.iter().filter_map(|at| offers[*at].pace).min() {
-        Some(pace) => part(
+    match group.iter().filter_map(|at| offers[*at].ramp).min() {
+        Some(ramp) => part(
             healthy(group),
             healthy(all),
-            u64::from(SHARE_ALL / 100 * pace.percent()),
+            u64::from(SHARE_ALL / 100 * ramp.percent()),
         ),
         None => SHARE_ALL,
     }
@@ -149,7 +149,7 @@ mod tests {
             capacity: capacity(healthy, total),
             healthy,
             weight: DEFAULT_WEIGHT,
-            pace: None,
+            ramp: None,
             accepted_percent: ALL_PERCENT,
             returned_percent: None,
         };
@@ -158,15 +158,15 @@ mod tests {
 
     #[test]
     fn the_flows_of_a_cheaper_cluster_follow_its_pods() {
-        for (cheap, dear, pace, expected) in [
+        for (cheap, dear, ramp, expected) in [
             (1, 6, None, SHARE_ALL),
-            (1, 6, Some(Pace::Growing), 2_000),
-            (5, 2, Some(Pace::Growing), SHARE_ALL),
-            (6, 2, Some(Pace::Full), 7_500),
-            (6, 0, Some(Pace::Full), SHARE_ALL),
+            (1, 6, Some(Ramp::Growing), 2_000),
+            (5, 2, Some(Ramp::Growing), SHARE_ALL),
+            (6, 2, Some(Ramp::Full), 7_500),
+            (6, 0, Some(Ramp::Full), SHARE_ALL),
         ] {
             let mut offers = offers(&[(Rank::Remote(0), cheap, cheap), (Rank::Cluster, dear, dear)]);
-            offers[0].pace = pace;
+            offers[0].ramp = ramp;
 
             assert_eq!(shares(&offers, Some(cheap)), [expected, SHARE_ALL - expected]);
         }

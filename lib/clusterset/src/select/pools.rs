@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::clusters::{self, Offer};
 use super::spill::{self, capacity};
 use super::{Candidate, LeftOut, Plan, Preference, Rank, SHARE_ALL, Tier};
-use crate::capacity::Pace;
+use crate::capacity::Ramp;
 use crate::endpoint::{Endpoint, Protocol};
 use crate::name::ClusterId;
 use crate::steering::Steering;
@@ -34,7 +34,7 @@ pub(super) struct Exporter {
     /// Its highest share, if others can take the rest.
     pub(super) limit: u32,
     pub(super) steering: Steering,
-    pub(super) pace: Option<Pace>,
+    pub(super) ramp: Option<Ramp>,
     /// See [`Offer::returned_percent`].
     pub(super) returned_percent: Option<u8>,
 }
@@ -142,7 +142,7 @@ impl Pools {
             group: 0,
             limit: SHARE_ALL,
             steering: Steering::default(),
-            pace: None,
+            ramp: None,
             returned_percent: None,
         });
         let expected = if self.ejections_spill { total } else { healthy };
@@ -153,7 +153,7 @@ impl Pools {
             capacity: capacity(healthy, expected).min(cluster.limit),
             healthy,
             weight: cluster.steering.weight,
-            pace: cluster.pace,
+            ramp: cluster.ramp,
             accepted_percent: cluster.steering.accepted_percent,
             returned_percent: cluster.returned_percent,
         }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tombolo_observability::call::Cause;
 use tombolo_traffic::model::{Retry, ServicePolicy};
-use tombolo_traffic::retry::{self, Facts, Outcome, RetryReason};
+use tombolo_traffic::retry::{self, Facts, RetryReason, TryEnd};
 
 use self::attempt::Try;
 use self::connection::Visited;
@@ -328,7 +328,7 @@ impl Retries<'_> {
     }
 
     /// Whether to send the request again after `outcome`.
-    fn again(&self, outcome: Outcome) -> Option<RetryReason> {
+    fn again(&self, outcome: TryEnd) -> Option<RetryReason> {
         let facts = Facts {
             is_idempotent: self.is_idempotent,
             is_complete: self.read.is_kept(),

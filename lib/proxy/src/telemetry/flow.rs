@@ -10,7 +10,7 @@ use tokio::sync::RwLockReadGuard;
 use tombolo_clusterset::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::evidence::Outcome;
+use tombolo_clusterset::evidence::CallClass;
 use tombolo_clusterset::{ClusterId, ServiceKey, moves};
 use tombolo_daemon::relay::{Event, Party};
 use tombolo_observability::call::{self, Cause, Labels};
@@ -163,8 +163,8 @@ impl<'t> FlowRecord<'t> {
         if let Some(ticket) = self.judged {
             let greets = |port| self.telemetry.ledger.lock().greeters.contains(&port);
             let outcome = match self.service_port().is_some_and(greets) {
-                true => Outcome::Silence,
-                false => Outcome::Success,
+                true => CallClass::Silence,
+                false => CallClass::Success,
             };
 
             self.telemetry.note_judged(ticket, |call| {
@@ -283,7 +283,7 @@ impl<'t> FlowRecord<'t> {
             && let Some(status) = status_of(data)
         {
             self.telemetry
-                .end_judged(ticket, |call| call.outcome = Outcome::of_response(status, None));
+                .end_judged(ticket, |call| call.outcome = CallClass::of_response(status, None));
         }
     }
 
@@ -332,11 +332,11 @@ impl<'t> FlowRecord<'t> {
                     self.telemetry.ledger.lock().greeters.extend(self.service_port());
                 }
                 self.telemetry
-                    .end_judged(ticket, |call| call.outcome = Outcome::Success);
+                    .end_judged(ticket, |call| call.outcome = CallClass::Success);
             }
             Some(ticket) if sent == 0 && from_client > 0 => {
                 self.telemetry
-                    .note_judged(ticket, |call| call.outcome = Outcome::Silence);
+                    .note_judged(ticket, |call| call.outcome = CallClass::Silence);
             }
             _ => {}
         }
@@ -437,7 +437,7 @@ impl<'t> FlowRecord<'t> {
             }
             (Some(ticket), _) => telemetry.end_judged(ticket, |call| {
                 if is_reset || end.is_err() {
-                    call.outcome = Outcome::Failure;
+                    call.outcome = CallClass::Failure;
                 }
             }),
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tombolo_clusterset::drill::DrillCalls;
 use tombolo_clusterset::drill::{FAILOVER_TIME, Phase};
-use tombolo_clusterset::evidence::{CALLER_NAME_MAX, Count, CountedCall, Latency, Outcome, StepTally};
+use tombolo_clusterset::evidence::{CALLER_NAME_MAX, CallClass, Count, CountedCall, Latency, StepTally};
 use tombolo_clusterset::steering::DrainStep;
 use tombolo_clusterset::{ClusterId, Drill, ServiceKey};
 
@@ -62,7 +62,7 @@ pub(super) struct RunningCall {
     /// The cluster of its last try.
     pub(super) served_by: Option<ClusterId>,
     /// What it counts as if its time ends now.
-    pub(super) outcome: Outcome,
+    pub(super) outcome: CallClass,
     /// None unless that is a success.
     latency: Option<Latency>,
 }
@@ -161,7 +161,7 @@ impl Ledger {
             is_successor,
             is_duplicate: false,
             served_by: None,
-            outcome: Outcome::Silence,
+            outcome: CallClass::Silence,
             latency: None,
         };
         self.running.insert(ticket, running);
@@ -217,7 +217,7 @@ impl Ledger {
             service: has_room.then_some(service),
             served_by: Some(&counts.drill.target),
             is_request,
-            count: Count::one(Outcome::Silence),
+            count: Count::one(CallClass::Silence),
         };
 
         let baseline = &mut counts.calls.baseline;
@@ -276,7 +276,8 @@ impl Ledger {
         }
 
         let patience = self.patience(running);
-        let early = |since: Instant| u64::from(running.outcome != Outcome::Silence && now < since + patience);
+        let early =
+            |since: Instant| u64::from(running.outcome != CallClass::Silence && now < since + patience);
         let mut counted = CountedCall {
             service: Some(&running.call.to.service),
             served_by: running.served_by.as_ref(),
@@ -358,7 +359,7 @@ impl DrillCounts {
 
         running.call.to.is_drilled
             && phase == Some(Phase::Transition)
-            && running.outcome == Outcome::Silence
+            && running.outcome == CallClass::Silence
             && served_by.is_some_and(|cluster| *cluster != self.drill.target)
             && before.is_none_or(|count| count.unanswered == 0)
     }
@@ -367,7 +368,7 @@ impl DrillCounts {
 impl RunningCall {
     /// Takes the time at which the outcome has become a success.
     pub(super) fn measure(&mut self, now: Instant, round_trip: impl FnOnce(&ClusterId) -> Option<Duration>) {
-        if self.outcome != Outcome::Success {
+        if self.outcome != CallClass::Success {
             self.latency = None;
         } else if self.latency.is_none() {
             let round_trip = self.served_by.as_ref().and_then(round_trip).unwrap_or_default();
@@ -433,7 +434,7 @@ mod tests {
         let ticket = ledger.begin(call, true, began).unwrap();
         let running = ledger.running(ticket).unwrap();
         running.served_by = Some(west());
-        running.outcome = Outcome::Success;
+        running.outcome = CallClass::Success;
         ledger.end(ticket, ended);
     }
 

@@ -10,7 +10,7 @@ use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::call_result::CallEnd;
 use tombolo_clusterset::drill::FaultedRequest;
 use tombolo_clusterset::edges::Security;
-use tombolo_clusterset::evidence::Outcome;
+use tombolo_clusterset::evidence::CallClass;
 use tombolo_clusterset::pods::PodAccount;
 use tombolo_observability::call::{CLIENT_GONE, Cause, Details, Direction, Labels, Measurements, Protocol};
 use tombolo_observability::calls::InboundCall;
@@ -214,7 +214,7 @@ impl<'t> Record<'t> {
         self.complete();
     }
 
-    fn outcome(&self) -> Outcome {
+    fn outcome(&self) -> CallClass {
         self.end().outcome()
     }
 
@@ -238,8 +238,8 @@ impl<'t> Record<'t> {
     /// Notes what the request counts as if its time ends now.
     fn note_outcome(&self, ticket: Ticket) {
         let outcome = match self.outcome() {
-            Outcome::Success if self.lacks_answer() && self.answer_bytes <= SHORT_BODY_MAX => {
-                Outcome::Silence
+            CallClass::Success if self.lacks_answer() && self.answer_bytes <= SHORT_BODY_MAX => {
+                CallClass::Silence
             }
             outcome => outcome,
         };

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::drain::{ARRIVALS_WINDOW, Arrival, Arrivals, Reason, SUCCESSOR_WAIT, Volume};
-use tombolo_clusterset::evidence::Outcome;
+use tombolo_clusterset::evidence::CallClass;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 /// A new call has no answer after this time.
@@ -54,16 +54,16 @@ impl Successors {
     }
 
     /// Counts such a call. Without a baseline, 404 and the like say nothing about the server.
-    pub(super) fn count(&mut self, service: &ServiceKey, outcome: Outcome) {
+    pub(super) fn count(&mut self, service: &ServiceKey, outcome: CallClass) {
         let Some(replacement) = self.0.get_mut(service) else {
             return;
         };
 
         match outcome {
-            Outcome::Success => replacement.succeeded += 1,
-            Outcome::Failure | Outcome::Denial => replacement.failed += 1,
-            Outcome::Silence => replacement.failed += u64::from(replacement.expects_answers),
-            Outcome::NotFound | Outcome::RateLimit | Outcome::Rejection => {}
+            CallClass::Success => replacement.succeeded += 1,
+            CallClass::Failure | CallClass::Denial => replacement.failed += 1,
+            CallClass::Silence => replacement.failed += u64::from(replacement.expects_answers),
+            CallClass::NotFound | CallClass::RateLimit | CallClass::Rejection => {}
         }
     }
 
@@ -108,11 +108,11 @@ impl Replacement {
 
 #[cfg(test)]
 mod tests {
-    use super::Outcome::{Failure, NotFound, Silence, Success};
+    use super::CallClass::{Failure, NotFound, Silence, Success};
     use super::*;
 
     /// The reported calls and open connections: at once, and after the wait.
-    fn reported(was_answered: bool, outcomes: &[Outcome]) -> [Option<(u64, u64)>; 2] {
+    fn reported(was_answered: bool, outcomes: &[CallClass]) -> [Option<(u64, u64)>; 2] {
         let service = "shop/db".parse().unwrap();
         let now = Instant::now();
         let mut successors = Successors::default();

@@ -33,7 +33,7 @@ use tombolo_tunnel::{Flow, UdpFlow};
 
 pub use self::application::can_keep_caller_address;
 use self::delay::Delay;
-use self::direct::Detours;
+use self::direct::Fallbacks;
 use self::endpoint::HANDSHAKES_AT_ONCE;
 use self::error::ConnectError;
 use self::multiplexed::MultiplexedConnections;
@@ -61,7 +61,7 @@ pub(super) struct Connector {
     authorities: Authorities,
     private: PrivateConfigs,
     multiplexed: MultiplexedConnections,
-    detours: Detours,
+    fallbacks: Fallbacks,
     /// The handshakes with each sidecar.
     handshakes: KeyedSemaphore<SocketAddr>,
 }
@@ -74,15 +74,15 @@ impl Connector {
             authorities: Authorities::default(),
             private: PrivateConfigs::default(),
             multiplexed: MultiplexedConnections::new(Arc::clone(&process.growth_budget)),
-            detours: Detours::default(),
+            fallbacks: Fallbacks::default(),
             handshakes: KeyedSemaphore::new(HANDSHAKES_AT_ONCE),
         }
     }
 
-    /// Ends the multiplexed connections that are old or unused, and the detours that have expired.
+    /// Ends the multiplexed connections that are old or unused, and the fallbacks that have expired.
     pub(super) fn sweep(&self, now: Instant) {
         self.multiplexed.sweep(now);
-        self.detours.sweep(now);
+        self.fallbacks.sweep(now);
     }
 }
 
@@ -376,7 +376,7 @@ async fn connect_to_cluster(
     delay: &Delay,
 ) -> Result<Success, ConnectError> {
     let pod = direct::find(upstream, route, cluster, endpoint);
-    let is_detour = pod.is_some();
+    let is_fallback = pod.is_some();
     if let Some(pod) = pod
         && let Some(success) = direct::connect(upstream, route, pod).await
     {
@@ -386,7 +386,7 @@ async fn connect_to_cluster(
     let destination = tunnel::Destination {
         cluster,
         endpoint,
-        is_detour,
+        is_fallback,
         delay,
         opener: route.opener.as_ref(),
     };

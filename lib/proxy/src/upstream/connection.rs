@@ -14,7 +14,7 @@ use bytes::Bytes;
 use h2::Reason;
 use h2::client::SendRequest;
 use parking_lot::Mutex;
-use tombolo_traffic::retry::Outcome;
+use tombolo_traffic::retry::TryEnd;
 use tombolo_tunnel::Gathered;
 
 pub(crate) use self::driver::Http2Options;
@@ -191,11 +191,11 @@ pub(crate) enum SendError {
 
 impl SendError {
     /// `is_reused`: the connection was used before.
-    pub(crate) fn outcome(&self, is_reused: bool) -> Outcome {
+    pub(crate) fn outcome(&self, is_reused: bool) -> TryEnd {
         match self {
-            Self::NotProcessed(_) => Outcome::NotProcessed,
-            Self::Lost(_) if is_reused => Outcome::LostReused,
-            Self::Lost(_) | Self::Invalid(_) | Self::Reset(_) => Outcome::Lost,
+            Self::NotProcessed(_) => TryEnd::NotProcessed,
+            Self::Lost(_) if is_reused => TryEnd::LostReused,
+            Self::Lost(_) | Self::Invalid(_) | Self::Reset(_) => TryEnd::Lost,
         }
     }
 

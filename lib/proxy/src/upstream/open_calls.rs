@@ -10,7 +10,7 @@ use tombolo_clusterset::Snapshot;
 use tombolo_clusterset::drain::{Arrival, Reason};
 use tombolo_clusterset::open_call::{Closure, OpenCall, Standing};
 use tombolo_clusterset::pod_name::has_named_pods;
-use tombolo_clusterset::policy::failback_after;
+use tombolo_clusterset::policy::close_remote_after;
 use tombolo_clusterset::snapshot::Scope;
 use tombolo_daemon::seam::clock::at;
 use tombolo_wire::local::Need;
@@ -122,7 +122,7 @@ impl Upstream {
         }
 
         let import = snapshot.imports.get(&port.service).filter(|_| !is_here);
-        match import.and_then(|import| failback_after(&import.spec)) {
+        match import.and_then(|import| close_remote_after(&import.spec)) {
             Some(after) => {
                 let current = self.current_port(&snapshot, port);
                 let endpoints = current

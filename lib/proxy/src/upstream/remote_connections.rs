@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tombolo_clusterset::moves::{Cause, Move, MovedCalls};
-use tombolo_clusterset::policy::{failback_after, kube_proxy_prefers_local};
+use tombolo_clusterset::policy::{close_remote_after, kube_proxy_prefers_local};
 use tombolo_clusterset::{ServiceType, Snapshot};
 
 use super::{Placement, Upstream};
@@ -104,7 +104,7 @@ impl Upstream {
         if import.spec.service_type == ServiceType::Headless
             || !import.clusters.contains_key(&snapshot.cluster)
             || !kube_proxy_prefers_local(&import.spec, self.local_first)
-            || failback_after(&import.spec).is_some()
+            || close_remote_after(&import.spec).is_some()
         {
             return false;
         }

@@ -17,7 +17,7 @@ pub(super) const AGE_MAX: Duration = Duration::from_secs(600);
 
 /// The same for a flow that is used because a direct connection has failed. It is short, so that the direct
 /// way is soon tried again.
-pub(super) const DETOUR_AGE_MAX: Duration = Duration::from_secs(10);
+pub(super) const FALLBACK_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A flow still takes requests for so long after its gateway has announced a drain. A gateway that restarts
 /// listens again in less time, and the next sweep still ends an idle flow.

@@ -85,7 +85,7 @@ pub(crate) fn has_reserved_annotation(object: &Object) -> bool {
 }
 
 fn version_suffix(object: &Object) -> &'static str {
-    if object.is_stand_in() {
+    if object.is_substitute() {
         RELEASE_4
     } else if schema::needs_release_3(&object.spec, kinds::fields(object.name.kind)) {
         RELEASE_3

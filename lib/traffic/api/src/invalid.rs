@@ -9,13 +9,13 @@ use crate::object::{Object, remove_empty};
 use crate::{compat, kinds};
 
 impl Object {
-    /// What sidecars get of an object with problems: an access policy with a note of them, or a [stand-in](Self::is_stand_in). They allow
+    /// What sidecars get of an object with problems: an access policy with a note of them, or a [substitute](Self::is_substitute). They allow
     /// nothing because of the parts that have problems. None if the object restricts nothing.
     #[must_use]
     pub fn with_problems(&self, findings: &[Finding]) -> Option<Self> {
         let mut object = match counts_with_problems(self.name.kind) {
             true => self.clone(),
-            false => self.stand_in(findings)?,
+            false => self.substitute(findings)?,
         };
 
         let problems = findings
@@ -27,8 +27,8 @@ impl Object {
         Some(object)
     }
 
-    fn stand_in(&self, findings: &[Finding]) -> Option<Self> {
-        let mut spec = kinds::stand_in::spec(self, findings)?;
+    fn substitute(&self, findings: &[Finding]) -> Option<Self> {
+        let mut spec = kinds::substitute::spec(self, findings)?;
         remove_empty(&mut spec);
 
         Some(Self {

@@ -16,7 +16,7 @@ pub(crate) mod peer_authentication;
 mod recognition;
 pub(crate) mod selection;
 pub mod service_entry;
-pub(crate) mod stand_in;
+pub(crate) mod substitute;
 pub(crate) mod telemetry;
 pub(crate) mod telemetry_policy;
 pub mod tokens;
@@ -52,7 +52,7 @@ pub struct Routes {
     pub entries: Vec<Entry>,
     /// Those for connections without HTTP.
     pub connections: Vec<connection::Entry>,
-    /// Set for a stand-in: where its object would send requests. `entries` refuse them.
+    /// Set for a substitute: where its object would send requests. `entries` refuse them.
     pub(crate) intended: Option<Vec<Entry>>,
 }
 

@@ -61,8 +61,8 @@ impl Object {
     /// Whether the object takes the place of a DestinationRule, a VirtualService, a ServiceEntry or a PeerAuthentication with a problem. It
     /// then refuses the calls that could lose their TLS or avoid their gateway.
     #[must_use]
-    pub fn is_stand_in(&self) -> bool {
-        self.name.kind.has_stand_in() && self.problems.is_some()
+    pub fn is_substitute(&self) -> bool {
+        self.name.kind.has_substitute() && self.problems.is_some()
     }
 
     /// The labels by which the object selects endpoints: those of subsets, and of the selector of a PeerAuthentication.

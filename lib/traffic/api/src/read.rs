@@ -82,7 +82,7 @@ impl Object {
         schema::remove_mistaken(&mut self.spec, kinds::fields(kind));
         if !findings.has_problems() {
             kinds::check(self, findings);
-            return kinds::stand_in::check_target(self, findings);
+            return kinds::substitute::check_target(self, findings);
         }
         // The other fields can have mistakes too. What only follows from a known one is left out.
         let rest = Self {

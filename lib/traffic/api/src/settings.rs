@@ -18,10 +18,10 @@ pub struct Settings {
     pub callers: Callers,
     /// `exportTo` of a DestinationRule as it is written, or `.` if it has a selector. It decides which rules are merged.
     pub exports: BTreeSet<String>,
-    /// Whether a DestinationRule selects pods. A stand-in does so even if it has lost all labels.
+    /// Whether a DestinationRule selects pods. A substitute does so even if it has lost all labels.
     pub(crate) has_selector: bool,
     /// Whether it takes the place of a DestinationRule with a problem.
-    pub is_stand_in: bool,
+    pub is_substitute: bool,
     pub policy: ServicePolicy,
     /// Settings that replace `policy` for one port.
     pub ports: BTreeMap<u16, ServicePolicy>,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use tombolo_clusterset::egress::{EgressCount, OTHER_HOSTS, Outcome};
+use tombolo_clusterset::egress::{EgressCount, EgressDecision, OTHER_HOSTS};
 use tombolo_clusterset::{ServiceName, fnv};
 use tombolo_traffic::name::ROOT_NAMESPACE;
 
@@ -22,7 +22,7 @@ pub struct Proposal {
 
 /// The proposal for the hosts and ports whose last call had no entry.
 pub fn propose<'r>(rows: impl IntoIterator<Item = &'r EgressCount>) -> Proposal {
-    let is_unlisted = |row: &EgressCount| row.call.outcome != Outcome::Listed;
+    let is_unlisted = |row: &EgressCount| row.call.outcome != EgressDecision::Listed;
     let mut last = BTreeMap::new();
 
     for row in rows {

@@ -23,25 +23,28 @@ fn clock(later: Duration) -> WallClock {
 
 /// The result of a handshake for one side: the id of the peer, or the reason for the rejection.
 #[derive(Debug, PartialEq)]
-enum Outcome {
+enum HandshakeResult {
     Peer(Option<SpiffeId>),
     Refused(TrustError),
     Failed(String),
 }
 
-fn outcome(result: io::Result<Option<SpiffeId>>) -> Outcome {
+fn outcome(result: io::Result<Option<SpiffeId>>) -> HandshakeResult {
     match result {
-        Ok(peer) => Outcome::Peer(peer),
+        Ok(peer) => HandshakeResult::Peer(peer),
         Err(error) => match refusal(&error) {
-            Some(reason) => Outcome::Refused(reason.clone()),
-            None => Outcome::Failed(error.to_string()),
+            Some(reason) => HandshakeResult::Refused(reason.clone()),
+            None => HandshakeResult::Failed(error.to_string()),
         },
     }
 }
 
 /// Runs an in-memory handshake. Afterwards each side sends one byte, because a TLS 1.3 client finishes before the server has
 /// verified it. Returns (client's outcome, server's outcome).
-async fn handshake(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> (Outcome, Outcome) {
+async fn handshake(
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+) -> (HandshakeResult, HandshakeResult) {
     let (near, far) = tokio::io::duplex(64 * 1024);
     let dial = async {
         let name = ServerName::try_from("any.name.at.all").unwrap();
@@ -102,8 +105,8 @@ impl Demo {
         id(self.root.trust_domain(), path)
     }
 
-    fn peer(&self, path: &str) -> Outcome {
-        Outcome::Peer(Some(self.id(path)))
+    fn peer(&self, path: &str) -> HandshakeResult {
+        HandshakeResult::Peer(Some(self.id(path)))
     }
 
     fn client(&self, leaf: &Leaf, permit: Permit) -> Arc<ClientConfig> {
@@ -129,8 +132,8 @@ fn east() -> ClusterId {
     cluster_id("east")
 }
 
-fn failed(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Failed(_))
+fn failed(outcome: &HandshakeResult) -> bool {
+    matches!(outcome, HandshakeResult::Failed(_))
 }
 
 #[tokio::test]
@@ -149,7 +152,7 @@ async fn both_sides_get_the_id_of_their_peer() {
 async fn valid_peer_is_rejected_if_not_permitted() {
     let demo = Demo::new();
     let not_permitted = |path, wanted: &Permit| {
-        Outcome::Refused(TrustError::NotPermitted {
+        HandshakeResult::Refused(TrustError::NotPermitted {
             peer: demo.id(path),
             wanted: wanted.to_string(),
         })
@@ -178,7 +181,7 @@ async fn peer_of_another_clusterset_is_rejected() {
             &demo
         };
         let ours = ours.root.trust_domain().clone();
-        Outcome::Refused(TrustError::ForeignTrustDomain {
+        HandshakeResult::Refused(TrustError::ForeignTrustDomain {
             peer: whose.id(path),
             ours,
         })
@@ -207,7 +210,7 @@ async fn only_the_join_server_accepts_peers_without_certificate() {
     assert!(failed(&client) && failed(&server), "{client:?} {server:?}");
 
     let found = handshake(pinned, demo.join_server()).await;
-    assert_eq!(found, (demo.peer("/broker/1"), Outcome::Peer(None)));
+    assert_eq!(found, (demo.peer("/broker/1"), HandshakeResult::Peer(None)));
     let found = handshake(demo.client(&demo.west, Permit::AnyBroker), demo.join_server()).await;
     assert_eq!(found, (demo.peer("/broker/1"), demo.peer(WEST)));
     // An unaccepted certificate is rejected, although no certificate is needed.
@@ -217,7 +220,10 @@ async fn only_the_join_server_accepts_peers_without_certificate() {
     let (client, server) = handshake(client, demo.join_server()).await;
     assert!(failed(&client), "{client:?}");
     assert!(
-        matches!(server, Outcome::Refused(TrustError::ForeignTrustDomain { .. })),
+        matches!(
+            server,
+            HandshakeResult::Refused(TrustError::ForeignTrustDomain { .. })
+        ),
         "{server:?}"
     );
 }
@@ -234,7 +240,7 @@ async fn pinned_client_accepts_only_brokers_of_the_pinned_root() {
     assert_eq!(pinned_root(&demo.broker.chain[..1], &demo.root.pin()), None);
     assert_eq!(pinned_root(&[], &demo.root.pin()), None);
 
-    let wrong_pin = Outcome::Refused(TrustError::PinMismatch {
+    let wrong_pin = HandshakeResult::Refused(TrustError::PinMismatch {
         pin: other.root.pin(),
     });
     let (client, _) = handshake(demo.pinned(other.root.pin()), demo.join_server()).await;
@@ -270,7 +276,7 @@ async fn pinned_client_accepts_only_brokers_of_the_pinned_root() {
     );
     let (client, _) = handshake(demo.pinned(demo.root.pin()), server).await;
     assert!(
-        matches!(client, Outcome::Refused(TrustError::UnknownRoot { .. })),
+        matches!(client, HandshakeResult::Refused(TrustError::UnknownRoot { .. })),
         "{client:?}"
     );
 
@@ -285,7 +291,7 @@ async fn pinned_client_accepts_only_brokers_of_the_pinned_root() {
     );
     let (client, _) = handshake(demo.pinned(demo.root.pin()), server).await;
     assert!(
-        matches!(client, Outcome::Refused(TrustError::NotPermitted { .. })),
+        matches!(client, HandshakeResult::Refused(TrustError::NotPermitted { .. })),
         "{client:?}"
     );
 }
@@ -313,7 +319,7 @@ async fn eviction_and_renewal_apply_from_the_next_handshake() {
         .unwrap();
     let (_, found) = handshake(Arc::clone(&client), Arc::clone(&server)).await;
     assert!(
-        matches!(found, Outcome::Refused(TrustError::Denied { .. })),
+        matches!(found, HandshakeResult::Refused(TrustError::Denied { .. })),
         "{found:?}"
     );
 
@@ -329,7 +335,7 @@ async fn verifiers_use_the_clock_of_the_trust_store() {
         (
             LEAF_TTL + Duration::from_secs(5),
             (
-                Outcome::Refused(TrustError::Expired {
+                HandshakeResult::Refused(TrustError::Expired {
                     leaf: demo.id(EAST),
                     ago_secs: 5,
                 }),

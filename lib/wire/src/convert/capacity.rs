@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::capacity::{Capacity, Constraint, Deployer, Pace, REPLICAS_MAX};
+use tombolo_clusterset::capacity::{Capacity, Constraint, Deployer, REPLICAS_MAX, Ramp};
 use tombolo_clusterset::drain::{Preparation, WAITS_MAX, Wait};
 use tombolo_clusterset::snapshot::INGRESSES_MAX;
 use tombolo_clusterset::{ClusterId, ServiceKey};
@@ -116,23 +116,23 @@ pub fn ingresses(texts: &[String]) -> Result<Vec<ServiceKey>, InvalidField> {
     texts.iter().map(parse).collect()
 }
 
-pub(super) fn pace_messages(paces: &BTreeMap<ClusterId, Pace>) -> Vec<v1::Pace> {
-    let message = |(cluster, pace): (&ClusterId, &Pace)| v1::Pace {
+pub(super) fn ramp_messages(ramps: &BTreeMap<ClusterId, Ramp>) -> Vec<v1::Pace> {
+    let message = |(cluster, ramp): (&ClusterId, &Ramp)| v1::Pace {
         cluster: cluster.to_string(),
-        is_growing: *pace == Pace::Growing,
+        is_growing: *ramp == Ramp::Growing,
     };
-    paces.iter().map(message).collect()
+    ramps.iter().map(message).collect()
 }
 
-pub(super) fn paces(import: &v1::Import) -> Result<BTreeMap<ClusterId, Pace>, InvalidField> {
+pub(super) fn ramps(import: &v1::Import) -> Result<BTreeMap<ClusterId, Ramp>, InvalidField> {
     check_count("paces", import.paces.len(), import.clusters.len())?;
     let parse = |sent: &v1::Pace| {
-        let pace = if sent.is_growing {
-            Pace::Growing
+        let ramp = if sent.is_growing {
+            Ramp::Growing
         } else {
-            Pace::Full
+            Ramp::Full
         };
-        Ok((cluster_id("paces.cluster", &sent.cluster)?, pace))
+        Ok((cluster_id("paces.cluster", &sent.cluster)?, ramp))
     };
     import.paces.iter().map(parse).collect()
 }

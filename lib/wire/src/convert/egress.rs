@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use tombolo_clusterset::ServiceName;
-use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressProtocol, OTHER_HOSTS, Outcome};
+use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressDecision, EgressProtocol, OTHER_HOSTS};
 
 use super::{CALLS_PER_REPORT, InvalidField, check_count};
 use crate::v1;
@@ -42,7 +42,7 @@ pub fn reported_egress(
         let protocol = EgressProtocol::ALL
             .into_iter()
             .find(|known| known.as_str() == row.protocol);
-        let outcome = Outcome::ALL
+        let outcome = EgressDecision::ALL
             .into_iter()
             .find(|known| known.as_str() == row.outcome);
         rows.extend(protocol.zip(outcome).map(|(protocol, outcome)| EgressCount {
@@ -96,7 +96,7 @@ mod tests {
                     host: host.to_owned(),
                     port: 443,
                     protocol: EgressProtocol::Tls,
-                    outcome: Outcome::Unlisted,
+                    outcome: EgressDecision::Unlisted,
                 },
                 calls: 3,
                 last_unix: 7,

@@ -143,7 +143,7 @@ impl From<&Import> for v1::Import {
                 .map(address_bytes)
                 .collect(),
             short_names: short_name_messages(&import.history),
-            paces: super::capacity::pace_messages(&import.history.paces),
+            paces: super::capacity::ramp_messages(&import.history.ramps),
             usually_ready: import
                 .history
                 .usually_ready
@@ -185,7 +185,7 @@ fn parse_history(import: &v1::Import) -> Result<History, InvalidField> {
             .iter()
             .map(parse_stand_in_pod)
             .collect::<Result<_, _>>()?,
-        paces: super::capacity::paces(import)?,
+        ramps: super::capacity::ramps(import)?,
         returning: import
             .failbacks
             .iter()

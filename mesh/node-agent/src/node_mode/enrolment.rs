@@ -13,7 +13,7 @@ use tombolo_clusterset::mesh::{MESH_PORT, SIDECAR_LABEL};
 use tombolo_clusterset::node_mode::{PodReport, ProxyCommand, ProxyEvent, ProxyStatus, RETIREMENT_MAX};
 
 use super::listeners::{Listeners, Offer};
-use super::plan::{self, Facts, Outcome, Phase, Rules, Step};
+use super::plan::{self, Facts, Phase, PodState, Rules, Step};
 use super::proxy::Proxy;
 use super::store::{PodFolder, Record};
 use super::{Node, reset, sockets, unsent};
@@ -429,7 +429,7 @@ impl Enrolment {
             false => all.remove(&self.inode),
         });
 
-        let outcome = Outcome {
+        let outcome = PodState {
             is_undecided: facts.is_requested
                 && !serves
                 && status.as_ref().and_then(ProxyStatus::problem).is_none(),

@@ -89,7 +89,7 @@ pub(super) fn starts_without_proxy(facts: Facts) -> bool {
 
 /// What the task of a pod tells the rest of the agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Outcome {
+pub(super) struct PodState {
     pub(super) report: PodReport,
     /// The proxy is starting, so the recorded status stays for now.
     pub(super) is_undecided: bool,
@@ -105,7 +105,7 @@ pub(super) fn needs_task(pod: &NodePod) -> bool {
 }
 
 /// The reports for the pods whose recorded status or label is wrong.
-pub(super) fn due_reports(pods: &NodePods, outcomes: &BTreeMap<u64, Outcome>) -> Vec<PodReport> {
+pub(super) fn due_reports(pods: &NodePods, outcomes: &BTreeMap<u64, PodState>) -> Vec<PodReport> {
     let report = |pod: &NodePod| {
         let status = match outcomes.values().find(|outcome| outcome.report.uid == pod.uid) {
             Some(outcome) if outcome.is_undecided => return None,

@@ -21,7 +21,7 @@ const FAILURE_MIN: Duration = Duration::from_secs(5);
 const STATUS_LIMIT: Duration = Duration::from_secs(40);
 
 /// The pause between two changes of the small service, and between two steps of a rollout.
-const PACE: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_millis(200);
 
 const BURST_PODS: u32 = 100;
 
@@ -89,7 +89,7 @@ async fn play(
     let changes = async {
         while goes_on() || !is_loaded.get() {
             probe.change(plan.limit(0)).await?;
-            sleep(PACE).await;
+            sleep(PAUSE).await;
         }
         Ok(())
     };
@@ -120,7 +120,7 @@ async fn load(lab: &Lab, plan: &Plan, number: usize, load: Load, goes_on: impl F
             while goes_on() {
                 last += 1;
                 export(&lab.layout, &file, [file.clone()], last + 1 - pods..last + 1)?;
-                sleep(PACE).await;
+                sleep(PAUSE).await;
             }
             until("the rollout arrives", plan.limit(pods * POD_BYTES), async || {
                 check_pod(&file, last).await
@@ -212,7 +212,7 @@ async fn until_healthy(lab: &Lab) -> Result<()> {
 
 async fn until_findings(lab: &Lab, what: &str, holds: impl Fn(&[String]) -> bool) -> Result<()> {
     until(what, STATUS_LIMIT, async || {
-        sleep(PACE).await;
+        sleep(PAUSE).await;
         let status = lab.status().await.context(Fatal)?;
         let findings = status["findings"].as_array().into_iter().flatten();
         let lines = findings.filter_map(|one| {

@@ -84,13 +84,13 @@ async fn run_load(lab: &mut Lab, plan: &Plan) -> Result<Twins<Vec<Duration>>> {
     lab.check_processes(&[])?;
 
     let outcomes = outcomes?;
-    let compared: Vec<&Outcome> = outcomes.iter().filter(|outcome| outcome.plain.is_ok()).collect();
+    let compared: Vec<&ClientTimes> = outcomes.iter().filter(|outcome| outcome.plain.is_ok()).collect();
     ensure!(
         2 * compared.len() > outcomes.len(),
         "most clients have failed without Tombolo: {outcomes:?}"
     );
 
-    let failure = |outcome: &&Outcome| {
+    let failure = |outcome: &&ClientTimes| {
         Some(format!(
             "{:?}: {}",
             outcome.client,
@@ -145,7 +145,7 @@ async fn disturb(lab: &Lab, plan: &Plan) -> Result<()> {
 
 /// For each way, the times of a client's calls, or its error.
 #[derive(Debug)]
-struct Outcome {
+struct ClientTimes {
     client: Client,
     plain: Result<Vec<Duration>, String>,
     tombolo: Result<Vec<Duration>, String>,
@@ -156,7 +156,7 @@ async fn run_clients(
     tcp: Twins<SocketAddr>,
     udp: Twins<SocketAddr>,
     running: &Running,
-) -> Vec<Outcome> {
+) -> Vec<ClientTimes> {
     let clients = kinds
         .iter()
         .flat_map(|(client, count)| std::iter::repeat_n(*client, *count));
@@ -174,7 +174,7 @@ async fn run_clients(
 
         let Twins { plain, tombolo } = if client == Client::Udp { udp } else { tcp };
         let (plain, tombolo) = tokio::join!(run(plain), run(tombolo));
-        Outcome {
+        ClientTimes {
             client,
             plain,
             tombolo,

@@ -11,7 +11,7 @@ use tombolo_lab::wide_area::{AKS, BROKERS, CLUSTERS, EKS};
 use crate::budget::Budget;
 use crate::harness::Harness;
 use crate::load::Load;
-use crate::propagation::Pace;
+use crate::propagation::ExportRate;
 use crate::story::{BASELINE, Needs, Share, Story};
 
 /// Default length.
@@ -48,7 +48,7 @@ pub(super) const SOAK: Story = Story {
     needs: Needs {
         clocks: true,
         // 10,000 exports in 20 minutes. Each exists for 20 s, so there are about 170 at a time.
-        pace: Pace {
+        export_rate: ExportRate {
             every: Duration::from_millis(LENGTH.as_millis() as u64 / EXPORTS as u64),
             life: Duration::from_secs(20),
             watched: 10,

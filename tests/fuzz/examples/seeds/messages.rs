@@ -6,7 +6,7 @@ use tombolo_broker::command::{Batch, BrokerAddresses, Command, RootRecord};
 use tombolo_broker::shell::raft::message::pack;
 use tombolo_broker::shell::raft::types::{EncodedBatch, Outcomes};
 use tombolo_broker::state::{Class, State, apply};
-use tombolo_broker::stored::{Outcome, encode_batch, encode_state};
+use tombolo_broker::stored::{CommandResult, encode_batch, encode_state};
 use tombolo_clusterset::{Export, Label};
 use tombolo_fuzz::world;
 use tombolo_trust::{Fingerprint, TokenId, TrustDomain};
@@ -176,12 +176,12 @@ fn logs() -> Vec<Seed> {
     let first_batch = batch(vec![found, token, upsert, Command::Tick]);
     let mut state = State::default();
     apply(&mut state, 1, first_batch.clone());
-    let refusal = Outcome::Refused {
+    let refusal = CommandResult::Refused {
         class: Class::Denied,
         message: "no".to_owned(),
     };
     let outcomes = [
-        Outcome::Done(tombolo_broker::command::Reply::Granted { epoch: 7 }),
+        CommandResult::Done(tombolo_broker::command::Reply::Granted { epoch: 7 }),
         refusal,
     ];
     let encoded = EncodedBatch(encode_batch(&first_batch));
@@ -190,7 +190,7 @@ fn logs() -> Vec<Seed> {
         seed("empty", 0, &encode_batch(&batch(Vec::new()))),
         seed("of-a-later-format", 0, &[8, 99]),
         seed("snapshot", 1, &encode_state(&state)),
-        seed("outcomes", 2, &Outcome::encode_all(&outcomes)),
+        seed("outcomes", 2, &CommandResult::encode_all(&outcomes)),
         seed("raft-entry", 3, &pack(&encoded).unwrap().encode_to_vec()),
         seed(
             "raft-outcomes",

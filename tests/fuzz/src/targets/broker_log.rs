@@ -9,7 +9,7 @@ use tombolo_broker::command::Batch;
 use tombolo_broker::shell::raft::message::{SnapshotHead, pack, unpack};
 use tombolo_broker::shell::raft::types::{EncodedBatch, Outcomes};
 use tombolo_broker::state::{State, apply};
-use tombolo_broker::stored::{Outcome, decode_batch, decode_state, encode_batch, encode_state};
+use tombolo_broker::stored::{CommandResult, decode_batch, decode_state, encode_batch, encode_state};
 use tombolo_wire::v1;
 
 use crate::Target;
@@ -35,8 +35,11 @@ fn run(input: &[u8]) {
             }
         }
         2 => {
-            if let Ok(outcomes) = Outcome::decode_all(Bytes::copy_from_slice(bytes)) {
-                assert_eq!(Outcome::decode_all(Outcome::encode_all(&outcomes)), Ok(outcomes));
+            if let Ok(outcomes) = CommandResult::decode_all(Bytes::copy_from_slice(bytes)) {
+                assert_eq!(
+                    CommandResult::decode_all(CommandResult::encode_all(&outcomes)),
+                    Ok(outcomes)
+                );
             }
         }
         _ => raft_message(bytes),

@@ -16,7 +16,7 @@ use tombolo_proxy::upstream::Attempt;
 use tombolo_proxy::upstream::backends::{of_export, of_import};
 use tombolo_proxy::upstream::endpoints::{Choice, Endpoints};
 
-use super::{FLOWS_MAX, Flow, Gateway, Outcome, Request, TUNNEL_TIMEOUT};
+use super::{FLOWS_MAX, Flow, FlowState, Gateway, Request, TUNNEL_TIMEOUT};
 use crate::environment::{Environment, Fact};
 use crate::mutant::Mutant;
 use crate::tunnels::Packet;
@@ -145,7 +145,7 @@ impl Gateway {
             hops,
             dispatch,
             requests: BTreeMap::new(),
-            outcome: Outcome::Pending,
+            outcome: FlowState::Pending,
         };
         self.flows.insert(self.counter, flow);
         Some(self.counter)
@@ -174,9 +174,12 @@ impl Gateway {
     }
 
     /// The state of a flow. A finished flow is removed.
-    pub fn outcome(&mut self, flow: u64) -> Outcome {
-        let outcome = self.flows.get(&flow).map_or(Outcome::Failed, |flow| flow.outcome);
-        if outcome != Outcome::Pending {
+    pub fn outcome(&mut self, flow: u64) -> FlowState {
+        let outcome = self
+            .flows
+            .get(&flow)
+            .map_or(FlowState::Failed, |flow| flow.outcome);
+        if outcome != FlowState::Pending {
             self.flows.remove(&flow);
         }
         outcome
@@ -189,11 +192,11 @@ impl Gateway {
             while let Some(flow) = self
                 .flows
                 .get_mut(&id)
-                .filter(|flow| flow.outcome == Outcome::Pending)
+                .filter(|flow| flow.outcome == FlowState::Pending)
             {
                 match flow.dispatch.poll(env.instant()) {
                     Step::Wait(_) => break,
-                    Step::GiveUp => flow.outcome = Outcome::Failed,
+                    Step::GiveUp => flow.outcome = FlowState::Failed,
                     Step::Try(hop) => {
                         let rtt = match flow.hops.get(hop) {
                             Some(Attempt::Cluster { cluster, .. }) => {
@@ -218,7 +221,7 @@ impl Gateway {
         let waiting: Vec<_> = self
             .flows
             .get(&id)
-            .filter(|flow| flow.outcome == Outcome::Pending)
+            .filter(|flow| flow.outcome == FlowState::Pending)
             .into_iter()
             .flat_map(|flow| flow.requests.iter().filter_map(waiting))
             .collect();
@@ -233,7 +236,7 @@ impl Gateway {
             return;
         };
         let Some(Attempt::Cluster { cluster, endpoint }) = flow.hops.get(hop).cloned() else {
-            flow.outcome = Outcome::Connected;
+            flow.outcome = FlowState::Connected;
             return;
         };
         let tunnel = self

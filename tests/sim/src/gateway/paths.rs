@@ -8,7 +8,9 @@ use tombolo_tunnel::liveness::RESET_AFTER;
 use tombolo_tunnel::monitor::{Monitor, Sample, TunnelTraits, Verdict};
 use tombolo_tunnel::{Direction, Transport};
 
-use super::{DIAL_TIMEOUT, Flow, Gateway, Outcome, REPLACED_TUNNEL_LIFE, Request, TUNNEL_TIMEOUT, number_of};
+use super::{
+    DIAL_TIMEOUT, Flow, FlowState, Gateway, REPLACED_TUNNEL_LIFE, Request, TUNNEL_TIMEOUT, number_of,
+};
 use crate::agent::gateways;
 use crate::environment::{Environment, Fact};
 use crate::mutant::Mutant;
@@ -328,11 +330,11 @@ impl Gateway {
                 if let Some(flow) = self
                     .flows
                     .get_mut(&flow)
-                    .filter(|flow| flow.outcome == Outcome::Pending)
+                    .filter(|flow| flow.outcome == FlowState::Pending)
                 {
                     flow.requests.remove(&hop);
                     match connected {
-                        true => flow.outcome = Outcome::Connected,
+                        true => flow.outcome = FlowState::Connected,
                         false => flow.dispatch.on_failed(hop, may_move),
                     }
                 }

@@ -10,7 +10,7 @@ use super::{CONVERGENCE_TIMEOUT, FAULT_PHASE, FLOW_TIMEOUT, Violation, WITHDRAWA
 use crate::agent::{Agent, gateways};
 use crate::faults::Faults;
 use crate::fixture;
-use crate::gateway::Outcome;
+use crate::gateway::FlowState;
 use crate::invariants::{convergence, withdrawal};
 
 impl World {
@@ -141,7 +141,7 @@ impl World {
                 };
                 self.until("reachability", FLOW_TIMEOUT, |world| {
                     match world.gateways[number].outcome(flow) {
-                        Outcome::Connected => Ok(()),
+                        FlowState::Connected => Ok(()),
                         outcome => Err(format!("a flow of c{number} to {key} is {outcome:?}")),
                     }
                 })?;

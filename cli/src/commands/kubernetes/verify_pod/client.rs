@@ -9,7 +9,7 @@ use hickory_proto::rr::{Name, RecordType};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout};
-use tombolo_install::verify::trials::{Check, Failure, Figures, Outcome, Symptom, Trial};
+use tombolo_install::verify::trials::{Check, Failure, Figures, Symptom, Trial, TrialResult};
 
 use super::{ECHO, NAME, RETIRE};
 use crate::operator::dns::query_resolver;
@@ -42,7 +42,7 @@ pub(super) struct Client {
 
 impl Client {
     /// The outcomes in the order of `trials`. Transfers come last, because they would lengthen the round trips.
-    pub(super) async fn run(self, trials: &[Trial]) -> Vec<Outcome> {
+    pub(super) async fn run(self, trials: &[Trial]) -> Vec<TrialResult> {
         let mut outcomes = join_all(trials.iter().map(|trial| self.first_step(trial))).await;
 
         for (trial, outcome) in trials.iter().zip(&mut outcomes) {
@@ -53,7 +53,7 @@ impl Client {
         outcomes
     }
 
-    async fn first_step(self, trial: &Trial) -> Outcome {
+    async fn first_step(self, trial: &Trial) -> TrialResult {
         if trial.check == Check::Failover {
             return self.fail_over(trial).await;
         }
@@ -85,7 +85,7 @@ impl Client {
         Ok(SocketAddr::new(ip, self.port))
     }
 
-    async fn transfer(self, trial: &Trial) -> Outcome {
+    async fn transfer(self, trial: &Trial) -> TrialResult {
         let mut stream = connect(self.address(trial).await?).await?.into_inner();
         let (mut reader, mut writer) = stream.split();
         // The number of a block is in its bytes, so that a lost or repeated one shows.
@@ -119,7 +119,7 @@ impl Client {
     }
 
     /// Lets the local server retire, and calls until only other clusters answer.
-    async fn fail_over(self, trial: &Trial) -> Outcome {
+    async fn fail_over(self, trial: &Trial) -> TrialResult {
         let address = self.address(trial).await?;
         let call = async |request| ask(&mut connect(address).await?, request).await;
         self.repeat(async || expect(&call(RETIRE).await?, &trial.cluster))
@@ -149,7 +149,7 @@ impl Client {
     }
 }
 
-async fn check_name(trial: &Trial) -> Outcome {
+async fn check_name(trial: &Trial) -> TrialResult {
     let found = resolve(&trial.name).await?;
     if trial.address.is_some_and(|address| found.contains(&address)) {
         return Ok(Figures::default());
@@ -193,12 +193,12 @@ async fn resolve(name: &str) -> Result<Vec<IpAddr>, Failure> {
     }
 }
 
-async fn over_tcp(address: SocketAddr, cluster: &str) -> Outcome {
+async fn over_tcp(address: SocketAddr, cluster: &str) -> TrialResult {
     let mut connection = connect(address).await?;
     round_trips(async || expect(&ask(&mut connection, NAME).await?, cluster)).await
 }
 
-async fn over_udp(address: SocketAddr, cluster: &str) -> Outcome {
+async fn over_udp(address: SocketAddr, cluster: &str) -> TrialResult {
     let any: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -215,7 +215,7 @@ async fn over_udp(address: SocketAddr, cluster: &str) -> Outcome {
     .await
 }
 
-async fn round_trips(mut exchange: impl AsyncFnMut() -> Result<(), Failure>) -> Outcome {
+async fn round_trips(mut exchange: impl AsyncFnMut() -> Result<(), Failure>) -> TrialResult {
     let mut shortest = Duration::MAX;
     for _ in 0..ROUND_TRIPS {
         let started = Instant::now();

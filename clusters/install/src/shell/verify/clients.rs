@@ -13,7 +13,7 @@ use crate::shell::error::{Error, watch_failed};
 use crate::shell::ownership::read;
 use crate::shell::pods::run_pod;
 use crate::verify::objects;
-use crate::verify::trials::{Check, Failure, Figures, Outcome, Row, Symptom, Trial};
+use crate::verify::trials::{Check, Failure, Figures, Row, Symptom, Trial, TrialResult};
 
 /// An export usually arrives within a second.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -144,14 +144,14 @@ async fn run_client(
     site: &Site,
     name: &str,
     trials: &[Trial],
-) -> Vec<(Check, Outcome)> {
+) -> Vec<(Check, TrialResult)> {
     if trials.is_empty() {
         return Vec::new();
     }
 
     let pod = objects::client(&verification.namespace, &site.member, name, trials);
     let reported = match run_pod(&site.cluster, &pod, CLIENT_TIMEOUT).await {
-        Ok(message) => match serde_json::from_str::<Vec<Outcome>>(&message) {
+        Ok(message) => match serde_json::from_str::<Vec<TrialResult>>(&message) {
             Ok(outcomes) if outcomes.len() == trials.len() => Ok(outcomes),
             Ok(_) | Err(_) => Err(format!("the report of the client is invalid: {message}")),
         },

@@ -103,7 +103,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::drill::{DrillId, DrillKind, Outcome};
+    use crate::drill::{DrillId, DrillKind, SampleResult};
     use crate::fixtures::{id, key};
     use crate::share::Share;
 
@@ -113,11 +113,11 @@ mod tests {
             started_us: number * 100_000,
             ended_us: number * 100_000 + 5_000,
             outcome: if failed.contains(&number) {
-                Outcome::Failed {
+                SampleResult::Failed {
                     reason: "HTTP status 503".to_owned(),
                 }
             } else {
-                Outcome::Served { cluster: id("eks") }
+                SampleResult::Served { cluster: id("eks") }
             },
         };
         (0..40).map(sample).collect()

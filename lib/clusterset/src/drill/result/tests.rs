@@ -24,10 +24,10 @@ fn drill(kind: DrillKind) -> Drill {
 /// A request with its start and end in milliseconds, served by cluster `by`; "" for a failed one.
 fn sample(started_ms: u64, ended_ms: u64, by: &str) -> Sample {
     let outcome = match by {
-        "" => Outcome::Failed {
+        "" => SampleResult::Failed {
             reason: "refused".to_owned(),
         },
-        by => Outcome::Served { cluster: id(by) },
+        by => SampleResult::Served { cluster: id(by) },
     };
     Sample {
         started_us: started_ms * 1000,
@@ -334,7 +334,7 @@ fn statuses_fail_a_drill_only_if_they_get_worse() {
     let with_errors = |every: usize, from: usize| {
         let mut samples = survived();
         for sample in samples.iter_mut().skip(from).step_by(every) {
-            sample.outcome = Outcome::Failed {
+            sample.outcome = SampleResult::Failed {
                 reason: "HTTP status 503".to_owned(),
             };
         }
@@ -350,7 +350,7 @@ fn a_baseline_that_times_out_is_named_as_the_cause() {
     // The timeout is shorter than the baseline, or longer.
     for timeout_ms in [5_000, 12_000] {
         let timed_out = |at: u64| Sample {
-            outcome: Outcome::Failed {
+            outcome: SampleResult::Failed {
                 reason: "no answer in time".to_owned(),
             },
             ..sample(100 * at, 100 * at + timeout_ms, "")

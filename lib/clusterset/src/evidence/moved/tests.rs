@@ -1,10 +1,10 @@
-use super::Outcome::{Failure, NotFound, Success};
+use super::CallClass::{Failure, NotFound, Success};
 use super::*;
 use crate::evidence::{CountedCall, Latency};
 use crate::fixtures::{id, key};
 
 /// Caller, serving cluster, outcome, number of calls, and milliseconds. The cluster `far` is 200 ms away.
-type Calls = (&'static str, &'static str, Outcome, u64, u64);
+type Calls = (&'static str, &'static str, CallClass, u64, u64);
 
 const HEALTHY: Calls = ("app", "west", Success, 500, 50);
 const BROKEN: Calls = ("app", "west", Failure, 500, 1);

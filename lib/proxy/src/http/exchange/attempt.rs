@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tombolo_clusterset::edges::Security;
 use tombolo_clusterset::open_call::Closure;
 use tombolo_daemon::seam::clock::at;
-use tombolo_traffic::retry::Outcome;
+use tombolo_traffic::retry::TryEnd;
 
 use super::connection::{self, Lease};
 use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
@@ -76,7 +76,7 @@ impl<'t> Try<'t> {
     ) -> Result<NextStep, TryError> {
         if record.fault.is_some() {
             match Box::pin(fault::of_drill(self.session, exchange, record, self.until)).await {
-                Some(Outcome::TimedOut) => return Err(self.timed_out(retries)),
+                Some(TryEnd::TimedOut) => return Err(self.timed_out(retries)),
                 Some(outcome) => return Err(Failure::of_drill(outcome).retried(retries.again(outcome))),
                 None => {}
             }
@@ -232,7 +232,7 @@ impl<'t> Try<'t> {
                     return Err(Failure::unanswered(&error, is_reused).retried(retries.again(error.outcome(is_reused))));
                 }
                 () = at(self.until.map(Into::into)) => {
-                    progress.lock().tell(|feedback| feedback.report(Outcome::TimedOut));
+                    progress.lock().tell(|feedback| feedback.report(TryEnd::TimedOut));
                     return Err(self.timed_out(retries));
                 }
             }
@@ -335,7 +335,7 @@ impl<'t> Try<'t> {
     fn timed_out(&self, retries: &Retries<'_>) -> TryError {
         let now = self.session.upstream.process.now();
         let is_last = self.deadline.is_some_and(|deadline| now >= deadline);
-        Failure::timed_out().retried(retries.again(Outcome::TimedOut).filter(|_| !is_last))
+        Failure::timed_out().retried(retries.again(TryEnd::TimedOut).filter(|_| !is_last))
     }
 }
 
@@ -349,7 +349,7 @@ fn check_response(
 ) -> Result<(), TryError> {
     let outcome = outcome(response);
     progress.tell(|feedback| match outcome {
-        Outcome::Answered {
+        TryEnd::Answered {
             status: 200,
             grpc: None,
         } if request.is_grpc() => feedback.await_grpc_status(),
@@ -357,7 +357,7 @@ fn check_response(
     });
 
     let outcome = match is_unprocessed(endpoint, response) {
-        true => Outcome::NotProcessed,
+        true => TryEnd::NotProcessed,
         false => outcome,
     };
     if let Some(again) = retries.again(outcome) {
@@ -388,8 +388,8 @@ fn aborted(closure: Closure) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, closure)
 }
 
-fn outcome(response: &ResponseHead) -> Outcome {
-    Outcome::Answered {
+fn outcome(response: &ResponseHead) -> TryEnd {
+    TryEnd::Answered {
         status: response.status,
         grpc: response.headers.grpc_status().map(u16::from),
     }

@@ -3,7 +3,7 @@
 use std::io;
 
 use tombolo_observability::call::Cause;
-use tombolo_traffic::retry::{Outcome, RetryReason};
+use tombolo_traffic::retry::{RetryReason, TryEnd};
 
 use crate::codec::h1::body::MalformedBody;
 use crate::upstream::connection::SendError;
@@ -101,9 +101,9 @@ impl Failure {
         }
     }
 
-    pub(super) fn of_drill(outcome: Outcome) -> Self {
+    pub(super) fn of_drill(outcome: TryEnd) -> Self {
         let status = match outcome {
-            Outcome::Answered { status, .. } => status,
+            TryEnd::Answered { status, .. } => status,
             _ => 502,
         };
         Self::new(status, Some(Cause::Injected), "a drill injects this error")

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tombolo_daemon::seam::clock::at;
-use tombolo_traffic::retry::Outcome;
+use tombolo_traffic::retry::TryEnd;
 
 use super::Exchange;
 use crate::http::downstream::Session;
@@ -17,7 +17,7 @@ pub(super) async fn of_drill(
     exchange: &mut Exchange<'_>,
     record: &mut Record<'_>,
     until: Option<Instant>,
-) -> Option<Outcome> {
+) -> Option<TryEnd> {
     let drilled = Arc::clone(record.fault.as_ref()?);
     let faults = &session.upstream.telemetry.faults;
     if !faults.is_active(&drilled) || !drilled.draw(&mut session.upstream.process.rng()) {
@@ -29,7 +29,7 @@ pub(super) async fn of_drill(
         record.faulted.was_delayed = true;
         tokio::select! {
             () = tokio::time::sleep(fault.delay) => {}
-            () = at(until.map(Into::into)) => return Some(Outcome::TimedOut),
+            () = at(until.map(Into::into)) => return Some(TryEnd::TimedOut),
         }
         // A caller that gave up during the delay counts against the error budget.
         record.faulted.has_failed |= exchange.is_abandoned();
@@ -37,5 +37,5 @@ pub(super) async fn of_drill(
 
     let status = fault.status.filter(|_| faults.is_active(&drilled))?;
     record.faulted.had_error = true;
-    Some(Outcome::Answered { status, grpc: None })
+    Some(TryEnd::Answered { status, grpc: None })
 }

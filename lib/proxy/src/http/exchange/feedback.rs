@@ -7,7 +7,7 @@ use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::moves::Cause;
 use tombolo_daemon::connection_limit::source_of;
-use tombolo_traffic::retry::Outcome;
+use tombolo_traffic::retry::TryEnd;
 
 use super::failure::Failure;
 use crate::codec::message::Frame;
@@ -90,11 +90,11 @@ impl<'f> Feedback<'f> {
             Frame::Data(_) => None,
             Frame::Trailers(trailers) => trailers.grpc_status().map(u16::from),
         };
-        self.report(Outcome::Answered { status: 200, grpc });
+        self.report(TryEnd::Answered { status: 200, grpc });
     }
 
     /// Reports the status of the response, or why there is none.
-    pub(super) fn report(&mut self, outcome: Outcome) {
+    pub(super) fn report(&mut self, outcome: TryEnd) {
         let Some(end) = outcome.call_end() else {
             self.began = None;
             return self.dismiss();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use tombolo_clusterset::ServiceName;
-use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressProtocol, Outcome};
+use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressDecision, EgressProtocol};
 use tombolo_traffic::egress::{Call, Egress, Evidence, Way, host_name};
 use tombolo_traffic_api::Policies;
 
@@ -31,9 +31,9 @@ impl Outside<'_> {
                     (Evidence::Range | Evidence::NameNowhere { .. }, _) | (_, None) => address,
                     (_, Some(host)) => host.to_string(),
                 };
-                let mut row = row(host, Outcome::Listed);
+                let mut row = row(host, EgressDecision::Listed);
                 if !egress.allows(listing, call) {
-                    row.0.call.outcome = Outcome::Unlisted;
+                    row.0.call.outcome = EgressDecision::Unlisted;
                     if listing.entry.has_effect() && !egress.counts(listing.entry) {
                         row.0.misplaced_entry = listing.entry.object.to_string();
                     }
@@ -41,8 +41,8 @@ impl Outside<'_> {
 
                 return row.add(self.upstream);
             }
-            Way::Unlisted => Outcome::Unlisted,
-            Way::Refused | Way::Unresolved | Way::Uncertain(_) => Outcome::Refused,
+            Way::Unlisted => EgressDecision::Unlisted,
+            Way::Refused | Way::Unresolved | Way::Uncertain(_) => EgressDecision::Refused,
         };
 
         self.log(egress, call, outcome);
@@ -94,7 +94,7 @@ impl Outside<'_> {
         }
     }
 
-    fn log(self, egress: &Egress, call: &Call<'_>, outcome: Outcome) {
+    fn log(self, egress: &Egress, call: &Call<'_>, outcome: EgressDecision) {
         let now = self.upstream.process.seams.clock.now();
 
         self.upstream.telemetry.access_lines.write(now, |suppressed| {
@@ -110,8 +110,8 @@ impl Outside<'_> {
 /// hosts.
 pub(in crate::outbound) fn count_routed(upstream: &Upstream, egress: &Egress, host: &ServiceName, port: u16) {
     let outcome = match egress.listed.of_host(host, port, None) {
-        Some(_) => Outcome::Listed,
-        None => Outcome::Unlisted,
+        Some(_) => EgressDecision::Listed,
+        None => EgressDecision::Unlisted,
     };
     Row::new(egress, host.to_string(), port, EgressProtocol::Http, outcome).add(upstream);
 }
@@ -123,7 +123,13 @@ pub(super) fn shown_host(call: &Call<'_>) -> String {
 }
 
 impl Row {
-    fn new(egress: &Egress, host: String, port: u16, protocol: EgressProtocol, outcome: Outcome) -> Self {
+    fn new(
+        egress: &Egress,
+        host: String,
+        port: u16,
+        protocol: EgressProtocol,
+        outcome: EgressDecision,
+    ) -> Self {
         Self(EgressCount {
             call: EgressCall {
                 caller: String::new(),

@@ -28,13 +28,13 @@ use crate::upstream::route::Route;
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long flows to a service port go through the gateways after a direct connection got no answer.
-const DETOUR_TIME: Duration = Duration::from_secs(30);
+const FALLBACK_TIME: Duration = Duration::from_secs(30);
 
 /// Until when flows to a service port in a cluster go through the gateways.
 #[derive(Debug, Default)]
-pub(super) struct Detours(Mutex<HashMap<(ClusterId, PortId), Instant>>);
+pub(super) struct Fallbacks(Mutex<HashMap<(ClusterId, PortId), Instant>>);
 
-impl Detours {
+impl Fallbacks {
     pub(super) fn sweep(&self, now: Instant) {
         self.0.lock().retain(|_, until| *until > now);
     }
@@ -85,11 +85,11 @@ pub(super) async fn connect(upstream: &Arc<Upstream>, route: &Route, sidecar: Si
 async fn dial(upstream: &Upstream, sidecar: &Sidecar, opening: &Opening) -> Option<Success> {
     let process = &upstream.process;
     let Sidecar { address, cluster, .. } = sidecar;
-    let detours = &upstream.connector.detours.0;
-    let detour = (cluster.clone(), sidecar.remote_port.clone()?);
+    let fallbacks = &upstream.connector.fallbacks.0;
+    let fallback = (cluster.clone(), sidecar.remote_port.clone()?);
 
     let _turn = upstream.connector.handshakes.acquire(*address).await;
-    if detours.lock().contains_key(&detour) {
+    if fallbacks.lock().contains_key(&fallback) {
         return None;
     }
 
@@ -104,7 +104,7 @@ async fn dial(upstream: &Upstream, sidecar: &Sidecar, opening: &Opening) -> Opti
         Ok(Ok(connection)) => return Some(connection.into()),
         Ok(Err(error)) => tracing::debug!(%cluster, %address, %error, "a direct connection failed"),
         Err(_) => {
-            detours.lock().insert(detour, process.now() + DETOUR_TIME);
+            fallbacks.lock().insert(fallback, process.now() + FALLBACK_TIME);
             process.warn(|suppressed| {
                 tracing::warn!(%cluster, %address, suppressed, "a pod on this network does not answer, so calls use the gateways; check its NetworkPolicies");
             });

@@ -26,7 +26,7 @@ use crate::transport::mtls::{Server, is_workload};
 use crate::transport::nested::Offer;
 use crate::transport::opening::Content;
 use crate::upstream::Upstream;
-use crate::upstream::retirement::{AGE_MAX, DETOUR_AGE_MAX, Retirement, Way};
+use crate::upstream::retirement::{AGE_MAX, FALLBACK_AGE_MAX, Retirement, Way};
 use crate::upstream::route::Route;
 
 /// How long a flow waits for a tunnel that is being dialled or replaced. A gateway restarts in less time.
@@ -62,7 +62,7 @@ pub(super) struct Destination<'d> {
     /// None: the gateway of that cluster chooses.
     pub(super) endpoint: Option<IpAddr>,
     /// Whether a connection without gateways may become possible.
-    pub(super) is_detour: bool,
+    pub(super) is_fallback: bool,
     pub(super) delay: &'d Delay,
     /// The flow of a sidecar that this gateway passes on.
     pub(super) opener: Option<&'d FlowPath>,
@@ -88,9 +88,9 @@ struct AcceptedFlow {
 
 impl AcceptedFlow {
     fn into_success(self, upstream: &Upstream, destination: Destination<'_>) -> Success {
-        let age_max = match (self.path.announces_leaving(), destination.is_detour) {
+        let age_max = match (self.path.announces_leaving(), destination.is_fallback) {
             (false, _) => UNANNOUNCED_AGE_MAX,
-            (true, true) => DETOUR_AGE_MAX,
+            (true, true) => FALLBACK_AGE_MAX,
             (true, false) => AGE_MAX,
         };
 

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use tombolo_daemon::seam::clock::Clock;
 use tombolo_traffic::egress::Answer;
 
-use self::record::{Pace, Record, Reply};
+use self::record::{QueryRate, Record, Reply};
 
 /// How long calls wait for an answer. The resolver itself asks again after 5 s (resolv.conf(5)).
 const ANSWER_WAIT: Duration = Duration::from_secs(8);
@@ -31,7 +31,7 @@ const NAMES_MAX: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct Names {
     records: Mutex<BTreeMap<Arc<str>, watch::Sender<Record>>>,
-    pace: Mutex<Pace>,
+    query_rate: Mutex<QueryRate>,
     threads: Semaphore,
     clock: Arc<dyn Clock>,
 }
@@ -40,7 +40,7 @@ impl Names {
     pub(super) fn new(clock: &Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             records: Mutex::default(),
-            pace: Mutex::default(),
+            query_rate: Mutex::default(),
             threads: Semaphore::new(QUESTIONS_MAX),
             clock: Arc::clone(clock),
         })
@@ -122,7 +122,7 @@ impl Names {
     }
 
     async fn question(self: Arc<Self>, name: Arc<str>, record: watch::Sender<Record>) {
-        let pause = self.pace.lock().pause(self.now());
+        let pause = self.query_rate.lock().pause(self.now());
         if !pause.is_zero() {
             sleep(pause).await;
         }

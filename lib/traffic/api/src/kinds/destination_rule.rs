@@ -221,7 +221,7 @@ pub fn settings(object: &Object, findings: &mut Findings) -> Option<Settings> {
         None => spec.export_to.into_iter().collect(),
     };
     let has_selector = (spec.workload_selector.as_ref())
-        .is_some_and(|selector| !selector.match_labels.is_empty() || object.is_stand_in());
+        .is_some_and(|selector| !selector.match_labels.is_empty() || object.is_substitute());
     let callers = match spec.workload_selector {
         // A selector never reaches into other namespaces.
         Some(selector) => Callers {
@@ -247,7 +247,7 @@ pub fn settings(object: &Object, findings: &mut Findings) -> Option<Settings> {
     }
 
     let mut general = policy.parse(object, "spec.trafficPolicy", scope, findings);
-    if object.is_stand_in() {
+    if object.is_substitute() {
         let reason = format!(
             "{} asks for TLS, but has a problem; see `tombolo check`",
             object.name
@@ -260,7 +260,7 @@ pub fn settings(object: &Object, findings: &mut Findings) -> Option<Settings> {
         callers,
         exports,
         has_selector,
-        is_stand_in: object.is_stand_in(),
+        is_substitute: object.is_substitute(),
         policy: general,
         ports: policy.ports(object, "spec.trafficPolicy", scope, findings),
         subsets,

@@ -56,8 +56,8 @@ pub(crate) fn modes(object: &Object, findings: &mut Findings) -> Vec<ModeRule> {
     };
     let namespace = &object.name.namespace;
     let labels = spec.selector.match_labels;
-    // A stand-in selects pods even if it has lost all labels.
-    let has_selector = !labels.is_empty() || object.is_stand_in() && object.spec.get("selector").is_some();
+    // A substitute selects pods even if it has lost all labels.
+    let has_selector = !labels.is_empty() || object.is_substitute() && object.spec.get("selector").is_some();
     let covers = match has_selector {
         false => everything(namespace),
         true => Covers::Pods(Some(namespace.clone()), labels.clone(), None),

@@ -128,7 +128,7 @@ pub fn entry(object: &Object, findings: &mut Findings) -> Option<Entry> {
         );
         findings.unmet("metadata.labels", text);
     }
-    let gateway = match object.is_stand_in() {
+    let gateway = match object.is_substitute() {
         true => Some(GatewayName::of_invalid_entry(&object.name)),
         false => gateway,
     };

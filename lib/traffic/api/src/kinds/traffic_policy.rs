@@ -232,7 +232,7 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
         hosts,
         callers: Callers::default(),
         has_selector: false,
-        is_stand_in: false,
+        is_substitute: false,
         exports: BTreeSet::new(),
         policy,
         ports: BTreeMap::new(),

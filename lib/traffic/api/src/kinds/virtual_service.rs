@@ -117,7 +117,7 @@ pub(crate) fn routes(object: &Object, externals: &Externals, findings: &mut Find
     let source = Source { object, externals };
     let connections = connections::entries(&spec.tcp, &spec.tls, source, &parents, findings);
     let intended = object
-        .is_stand_in()
+        .is_substitute()
         .then(|| std::mem::replace(&mut entries, vec![refusal(object)]));
 
     Some(Routes {
@@ -129,7 +129,7 @@ pub(crate) fn routes(object: &Object, externals: &Externals, findings: &mut Find
     })
 }
 
-/// The entry by which a stand-in answers all requests.
+/// The entry by which a substitute answers all requests.
 fn refusal(object: &Object) -> Entry {
     let text = format!(
         "{} has a problem, and without it the request could leave in plain text or past its gateway\n",

@@ -37,10 +37,10 @@ pub(super) fn of(objects: &[&Object], caller: &Namespace) -> Arc<[Entry]> {
     entries.into_iter().map(|(_, entry)| entry).collect()
 }
 
-/// Whether `object` is the stand-in of a ServiceEntry without a gateway. Such an entry restricts nothing itself, but DestinationRules begin
+/// Whether `object` is the substitute of a ServiceEntry without a gateway. Such an entry restricts nothing itself, but DestinationRules begin
 /// TLS only to the hosts of an entry, and VirtualServices route only these.
 pub(super) fn depends_on_rules(object: &Object) -> bool {
-    object.name.kind == Kind::ServiceEntry && object.is_stand_in() && object.egress_gateway.is_none()
+    object.name.kind == Kind::ServiceEntry && object.is_substitute() && object.egress_gateway.is_none()
 }
 
 fn read(object: &Object) -> Option<Entry> {
@@ -48,12 +48,12 @@ fn read(object: &Object) -> Option<Entry> {
     service_entry::entry(object, &mut findings).filter(|_| !findings.has_problems())
 }
 
-/// The hosts and ports of `stand_in` whose requests would go out directly and in plain text without it, although a rule asks for TLS or a
+/// The hosts and ports of `substitute` whose requests would go out directly and in plain text without it, although a rule asks for TLS or a
 /// route sends them elsewhere.
-fn protected_part(stand_in: &Object, objects: &[&Object], caller: &Namespace) -> Option<Entry> {
+fn protected_part(substitute: &Object, objects: &[&Object], caller: &Namespace) -> Option<Entry> {
     let namespaces = [
         caller.as_str(),
-        stand_in.name.namespace.as_str(),
+        substitute.name.namespace.as_str(),
         ISTIO_ROOT_NAMESPACE,
     ];
     let rules: Vec<Settings> = objects
@@ -72,7 +72,7 @@ fn protected_part(stand_in: &Object, objects: &[&Object], caller: &Namespace) ->
         .collect();
 
     let with_hosts = |hosts: Vec<Value>| {
-        let mut object = stand_in.clone();
+        let mut object = substitute.clone();
         object.spec["hosts"] = hosts.into();
         read(&object)
     };
@@ -84,7 +84,7 @@ fn protected_part(stand_in: &Object, objects: &[&Object], caller: &Namespace) ->
         })
     };
 
-    let hosts = stand_in.spec["hosts"].as_array()?.iter();
+    let hosts = substitute.spec["hosts"].as_array()?.iter();
     let mut entry = with_hosts(hosts.filter(|host| has_rule(host)).cloned().collect())?;
     entry.listed.retain_mut(|port| {
         port.stops_plain_text = true;

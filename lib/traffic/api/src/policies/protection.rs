@@ -5,7 +5,7 @@ use tombolo_traffic::model::Backend;
 use tombolo_traffic::routes::{Entry, Frontend};
 
 use super::Policies;
-use crate::kinds::stand_in::{UNREADABLE_HOST, UNREADABLE_PORT};
+use crate::kinds::substitute::{UNREADABLE_HOST, UNREADABLE_PORT};
 
 impl Policies {
     /// Whether one of `entries` may do so for the requests to `called`.

@@ -133,7 +133,7 @@ impl Policies {
             origin,
             exactness,
             is_of_import: !is_of_service,
-            // A stand-in may have lost the `exportTo` that put its object before older ones.
+            // A substitute may have lost the `exportTo` that put its object before older ones.
             is_public: routes.callers.namespaces.is_none() && routes.intended.is_none(),
             entries: entries.collect(),
         };

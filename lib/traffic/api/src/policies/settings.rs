@@ -52,9 +52,9 @@ impl Policies {
         let mut rules = all.iter().filter(|(_, origin, settings)| {
             origin.name.kind == Kind::DestinationRule && settings.has_policy()
         });
-        // A stand-in may have lost the `exportTo` that kept its rule apart from older ones.
-        let stand_in = all.iter().find(|(.., settings)| settings.is_stand_in);
-        if let Some((_, origin, rule)) = stand_in.or_else(|| rules.next()) {
+        // A substitute may have lost the `exportTo` that kept its rule apart from older ones.
+        let substitute = all.iter().find(|(.., settings)| settings.is_substitute);
+        if let Some((_, origin, rule)) = substitute.or_else(|| rules.next()) {
             policy.refusal = self.refusal(
                 origin,
                 rule.ports.get(&port).unwrap_or(&rule.policy),

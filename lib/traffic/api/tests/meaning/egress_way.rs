@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 use tombolo_clusterset::egress::EgressProtocol::{self, Http, Tcp, Tls};
-use tombolo_clusterset::egress::{EgressCall, EgressCount, Outcome};
+use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressDecision};
 use tombolo_traffic::Kind::{AccessPolicy, DestinationRule, ServiceEntry, VirtualService};
 use tombolo_traffic::egress::{Answer, Call, Facts, Question, Way, way};
 use tombolo_traffic_api::{Object, Policies};
@@ -295,11 +295,11 @@ fn an_entry_with_a_problem_stops_only_plain_text() {
 fn printed_entries_count_for_their_policy_and_take_no_listed_call() {
     for (namespace, has_cluster_policy) in [("shop", false), ("tombolo-system", true)] {
         let rows = [
-            ("my_bucket.files.example", 80, Http, Outcome::Unlisted),
-            ("my_bucket.files.example", 443, Tls, Outcome::Unlisted),
-            ("my_bucket.files.example", 443, Tls, Outcome::Listed),
-            ("2001:db8::", 5432, Tcp, Outcome::Refused),
-            ("*", 0, Tls, Outcome::Refused),
+            ("my_bucket.files.example", 80, Http, EgressDecision::Unlisted),
+            ("my_bucket.files.example", 443, Tls, EgressDecision::Unlisted),
+            ("my_bucket.files.example", 443, Tls, EgressDecision::Listed),
+            ("2001:db8::", 5432, Tcp, EgressDecision::Refused),
+            ("*", 0, Tls, EgressDecision::Refused),
         ]
         .map(|(host, port, protocol, outcome)| EgressCount {
             call: EgressCall {
@@ -310,7 +310,7 @@ fn printed_entries_count_for_their_policy_and_take_no_listed_call() {
                 outcome,
             },
             calls: 1,
-            last_unix: u64::from(outcome == Outcome::Listed),
+            last_unix: u64::from(outcome == EgressDecision::Listed),
             has_cluster_policy,
             misplaced_entry: String::new(),
         });

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tombolo_clusterset::snapshot::Scope::{self, Cluster, Clusterset};
 use tombolo_traffic::Kind;
 use tombolo_traffic::model::Action;
-use tombolo_traffic::retry::{Facts, Outcome, RetryReason, again, pause};
+use tombolo_traffic::retry::{Facts, RetryReason, TryEnd, again, pause};
 use tombolo_traffic::routes::Frontend;
 use tombolo_traffic_api::Object;
 use tombolo_traffic_tools::review::review;
@@ -115,7 +115,7 @@ fn a_retry_follows_resets_and_timeouts_and_waits_at_least_the_backoff() {
         is_complete: true,
         tries: 1,
     };
-    for outcome in [Outcome::Lost, Outcome::TimedOut] {
+    for outcome in [TryEnd::Lost, TryEnd::TimedOut] {
         assert_eq!(
             again(rule.retry.as_deref(), facts, outcome),
             Some(RetryReason::Wanted)

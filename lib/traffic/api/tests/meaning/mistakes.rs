@@ -563,13 +563,13 @@ fn a_restriction_in_the_wrong_place_or_with_a_missed_target_still_holds() {
 }
 
 #[test]
-fn an_earlier_sidecar_skips_a_stand_in() {
-    let stand_in = SAMPLES[2]
+fn an_earlier_sidecar_skips_a_substitute() {
+    let substitute = SAMPLES[2]
         .objects(&[&Mistake::UnknownField(String::new())])
         .remove(0);
     assert!(
-        stand_in.encode().contains(r#""networking.istio.io/v1+0.4""#),
-        "{stand_in:?}"
+        substitute.encode().contains(r#""networking.istio.io/v1+0.4""#),
+        "{substitute:?}"
     );
 }
 

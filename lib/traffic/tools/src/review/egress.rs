@@ -11,7 +11,7 @@ use tombolo_traffic_api::{Finding, Findings, Object, Severity};
 pub(super) fn review(objects: &[&Object]) -> Vec<(ObjectName, Finding)> {
     let of_kind = |kind| objects.iter().filter(move |object| object.name.kind == kind);
     let entries = of_kind(Kind::ServiceEntry)
-        .filter(|object| !object.is_stand_in() || object.egress_gateway.is_some())
+        .filter(|object| !object.is_substitute() || object.egress_gateway.is_some())
         .filter_map(|object| service_entry::entry(object, &mut Findings::default()));
     let (gated, direct): (Vec<Entry>, Vec<Entry>) =
         entries.partition(|entry| entry.listed.iter().any(|port| port.gateway.is_some()));
@@ -48,7 +48,7 @@ pub(super) fn review(objects: &[&Object]) -> Vec<(ObjectName, Finding)> {
             .flat_map(|gated| direct.listed.iter().map(move |direct| (gated, direct)));
         if let Some((object, text)) = pairs
             .filter(|_| is_shared)
-            .find_map(|(gated, direct)| detour(gated, direct))
+            .find_map(|(gated, direct)| bypass(gated, direct))
         {
             add(object, Severity::Warning, text);
         }
@@ -63,7 +63,7 @@ pub(super) fn has_host(object: &Object, host: &str) -> bool {
 }
 
 /// The entry of `direct` and the rest of a sentence about it, if it has a host and the port of `gated`.
-fn detour<'d>(gated: &ListedPort, direct: &'d ListedPort) -> Option<(&'d ObjectName, String)> {
+fn bypass<'d>(gated: &ListedPort, direct: &'d ListedPort) -> Option<(&'d ObjectName, String)> {
     let mut hosts = direct.hosts.iter().filter(|_| gated.number == direct.number);
     let host = hosts.find(|host| gated.pattern(host).is_some())?;
     let text = format!(

@@ -123,7 +123,7 @@ impl<'o> Outside<'o> {
     fn new(objects: &[&'o Object]) -> Self {
         let of_kind = |kind| {
             let objects = objects.iter().copied();
-            objects.filter(move |object| object.name.kind == kind && !object.is_stand_in())
+            objects.filter(move |object| object.name.kind == kind && !object.is_substitute())
         };
         let entries: Vec<_> = of_kind(Kind::ServiceEntry)
             .filter_map(|object| {

@@ -64,7 +64,7 @@ pub(super) struct Record {
 
 /// Limits the rate of questions.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct QueryRate {
     /// When all questions so far would have begun without a burst.
     busy_until: Option<Instant>,
 }
@@ -160,7 +160,7 @@ impl Record {
     }
 }
 
-impl Pace {
+impl QueryRate {
     /// How long the next question must wait.
     pub(super) fn pause(&mut self, now: Instant) -> Duration {
         let busy_until = self.busy_until.map_or(now, |until| until.max(now)) + QUESTION_EVERY;
@@ -245,13 +245,13 @@ mod tests {
     #[test]
     fn questions_beyond_a_burst_wait_for_their_turn() {
         let now = Instant::now();
-        let mut pace = Pace::default();
+        let mut query_rate = QueryRate::default();
 
-        assert!((0..BURST).all(|_| pace.pause(now).is_zero()));
+        assert!((0..BURST).all(|_| query_rate.pause(now).is_zero()));
         assert_eq!(
-            [pace.pause(now), pace.pause(now)],
+            [query_rate.pause(now), query_rate.pause(now)],
             [QUESTION_EVERY, QUESTION_EVERY * 2]
         );
-        assert!(pace.pause(now + QUESTION_EVERY * 3).is_zero());
+        assert!(query_rate.pause(now + QUESTION_EVERY * 3).is_zero());
     }
 }

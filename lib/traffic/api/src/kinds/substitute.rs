@@ -1,6 +1,6 @@
 //! What takes the place of a DestinationRule, a VirtualService, a ServiceEntry or a PeerAuthentication with a problem.
 //!
-//! Without such an object, calls could lose their TLS or avoid their gateway. Its stand-in is a valid object of the same kind with only the
+//! Without such an object, calls could lose their TLS or avoid their gateway. Its substitute is a valid object of the same kind with only the
 //! readable part of the target. It refuses the calls that the object restricts. Where the target cannot be read, it covers what a valid object
 //! could have covered.
 
@@ -34,7 +34,7 @@ struct Invalid<'o> {
     problems: Vec<&'o str>,
 }
 
-/// The `spec` of the stand-in. None if the object restricts nothing, or if nothing of its target can be read.
+/// The `spec` of the substitute. None if the object restricts nothing, or if nothing of its target can be read.
 pub(crate) fn spec(object: &Object, findings: &[Finding]) -> Option<Value> {
     let problems = findings
         .iter()
@@ -59,7 +59,7 @@ pub(crate) fn check_target(object: &Object, findings: &mut Findings) {
         object.name.kind,
         Kind::DestinationRule | Kind::VirtualService | Kind::ServiceEntry
     );
-    if !has_exports || object.is_stand_in() || findings.has_problems() {
+    if !has_exports || object.is_substitute() || findings.has_problems() {
         return;
     }
     let restricts = || spec(object, &[]).is_some();

@@ -1,4 +1,4 @@
-//! The stand-in of a VirtualService keeps hosts, ports and destinations. It forwards nothing: sidecars only look up whether a destination
+//! The substitute of a VirtualService keeps hosts, ports and destinations. It forwards nothing: sidecars only look up whether a destination
 //! would have given the requests TLS or a gateway.
 
 use serde_json::{Value, json};
