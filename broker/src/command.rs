@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tombolo_clusterset::drain::Schedule;
-use tombolo_clusterset::evidence::StepTally;
-use tombolo_clusterset::steering::{ClusterLabels, Cost};
+use tombolo_clusterset::model::steering::{ClusterLabels, Cost};
+use tombolo_clusterset::operations::drain::Schedule;
+use tombolo_clusterset::operations::evidence::StepTally;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Locality, Namespace, ServiceKey};
 use tombolo_daemon::address::DnsName;
 use tombolo_trust::{Fingerprint, OperatorName, TokenId, TrustDomain};

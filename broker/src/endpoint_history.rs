@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use tombolo_clusterset::Export;
-use tombolo_clusterset::snapshot::{EndpointChanges, endpoints_digest};
+use tombolo_clusterset::model::snapshot::{EndpointChanges, endpoints_digest};
 use tombolo_wire::v1;
 
 /// Most changes of one export. A watcher that has missed more gets the whole export.

@@ -37,7 +37,7 @@ pub const FOREIGN_DOMAINS_MAX: usize = 16;
 /// Length of the URL of a bundle, bytes.
 pub const BUNDLE_URL_MAX: usize = 2_048;
 /// Gateways one member may advertise.
-pub const GATEWAYS_MAX: usize = tombolo_clusterset::snapshot::GATEWAYS_MAX;
+pub const GATEWAYS_MAX: usize = tombolo_clusterset::model::snapshot::GATEWAYS_MAX;
 /// Brokers of one group: five voters, and two more while some are replaced.
 pub const BROKERS_MAX: usize = 7;
 /// Finished drills that are kept with their reports. All of them are part of every snapshot.

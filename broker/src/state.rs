@@ -24,8 +24,8 @@ mod trust;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tombolo_clusterset::drain::Drain;
-use tombolo_clusterset::policy::Grants;
+use tombolo_clusterset::model::policy::Grants;
+use tombolo_clusterset::operations::drain::Drain;
 use tombolo_clusterset::{ClusterId, DrillId, Label, Namespace, ServiceKey};
 use tombolo_trust::{OperatorName, TokenId};
 

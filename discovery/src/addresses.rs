@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::endpoint::IpFamily;
+use tombolo_clusterset::model::snapshot::GatewayPort;
 use tombolo_clusterset::turns::round_robin;
 use tombolo_clusterset::{Readiness, ServiceKey};
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tombolo_clusterset::policy::{LOCAL_FIRST, LOCALITY_ANNOTATION, MTLS_ANNOTATION};
-use tombolo_clusterset::snapshot::{ImportedCluster, SharedMap};
+use tombolo_clusterset::model::policy::{LOCAL_FIRST, LOCALITY_ANNOTATION, MTLS_ANNOTATION};
+use tombolo_clusterset::model::snapshot::{ImportedCluster, SharedMap};
 use tombolo_clusterset::{ClusterId, EndpointSlice, Import, LossPolicy, ServiceKey, ServicePort, Steering};
 
 use crate::export_view::spec;

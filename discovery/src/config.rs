@@ -8,7 +8,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::Deserialize;
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_daemon::address::HostPort;
 use tombolo_wire::local::{ClusterSite, FileLayout};
 

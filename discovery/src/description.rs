@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::snapshot::ClusterView;
+use tombolo_clusterset::model::snapshot::ClusterView;
 use tombolo_clusterset::{Label, Locality, ServiceKey};
 
 use crate::platform::OwnGateways;
@@ -64,7 +64,7 @@ impl ResendTimer {
 #[cfg(test)]
 mod tests {
     use tombolo_clusterset::ClusterId;
-    use tombolo_clusterset::reachability::Lease;
+    use tombolo_clusterset::model::lease::Lease;
 
     use super::*;
 

@@ -3,9 +3,9 @@
 //!
 //! A detour ends in stages, because each node learns of a change at its own time.
 
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::policy::{kube_proxy_prefers_local, prefers_cheapest};
-use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::policy::{kube_proxy_prefers_local, prefers_cheapest};
+use tombolo_clusterset::model::steering::ALL_PERCENT;
 use tombolo_clusterset::{ClusterId, ServiceSpec, ServiceType, Steering};
 
 /// How long slices still list the gateway beside the direct endpoints, milliseconds. Kubernetes writes the slices of local pods meanwhile.

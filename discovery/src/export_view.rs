@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tombolo_clusterset::capacity::Capacity;
-use tombolo_clusterset::conditions::ExportValidity;
-use tombolo_clusterset::endpoint::{IpFamily, share_labels};
-use tombolo_clusterset::extra_ports::with_extra_ports;
+use tombolo_clusterset::model::capacity::Capacity;
+use tombolo_clusterset::model::conditions::ExportValidity;
+use tombolo_clusterset::model::endpoint::{IpFamily, share_labels};
+use tombolo_clusterset::model::extra_ports::with_extra_ports;
 use tombolo_clusterset::{ClusterId, EndpointSlice, Export, Namespace, ServiceKey, ServiceSpec, ServiceType};
 
 use crate::export_identities::{ExportIdentities, ExportIdentity};
@@ -226,7 +226,7 @@ fn families(service: &ServiceManifest, slices: &[EndpointSlice]) -> Vec<IpFamily
 mod tests {
     use rand::SeedableRng;
     use rand::rngs::StdRng;
-    use tombolo_clusterset::endpoint::Protocol;
+    use tombolo_clusterset::model::endpoint::Protocol;
     use tombolo_clusterset::{LossPolicy, Readiness};
 
     use super::*;

@@ -1,6 +1,6 @@
 //! The imports of this cluster: the exports of all clusters, merged and then filtered for this cluster.
 //!
-//! The merge ([`tombolo_clusterset::merge`]) depends only on the export records, so all clusters compute the same result. Grants
+//! The merge ([`tombolo_clusterset::model::merge`]) depends only on the export records, so all clusters compute the same result. Grants
 //! filter endpoints afterwards. Leases are part of the snapshot and never affect the merge. This cluster's own endpoints come
 //! directly from its manifests, so new local pods are usable even without a reachable broker.
 
@@ -10,9 +10,9 @@ mod service;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tombolo_clusterset::merge::Conflict;
-use tombolo_clusterset::moves::Move;
-use tombolo_clusterset::snapshot::{LocalExport, SharedMap};
+use tombolo_clusterset::balance::moves::Move;
+use tombolo_clusterset::model::merge::Conflict;
+use tombolo_clusterset::model::snapshot::{LocalExport, SharedMap};
 use tombolo_clusterset::{
     ClusterId, ClusterView, Export, ExportRecord, Import, Lease, ServiceKey, Snapshot, Steering, Version,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tombolo_clusterset::snapshot::INGRESSES_MAX;
+use tombolo_clusterset::model::snapshot::INGRESSES_MAX;
 use tombolo_clusterset::{Readiness, ServiceKey};
 use tombolo_traffic::gateway::short_name;
 

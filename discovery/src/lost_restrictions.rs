@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::foreign::ForeignBundles;
-use tombolo_clusterset::policy::Grants;
+use tombolo_clusterset::model::foreign::ForeignBundles;
+use tombolo_clusterset::model::policy::Grants;
 
 use crate::platform::ClusterProblem;
 use crate::watched::ClustersetState;

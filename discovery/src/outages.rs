@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::failback::Outage;
+use tombolo_clusterset::balance::failback::Outage;
 
 /// The clusters that have no pods, or have returned with fewer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use tombolo_clusterset::capacity::Capacity;
-use tombolo_clusterset::conditions::Condition;
-use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_clusterset::pod_name::PodName;
-use tombolo_clusterset::reachability::LinkState;
-use tombolo_clusterset::scaling::ScaledService;
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::capacity::Capacity;
+use tombolo_clusterset::model::conditions::Condition;
+use tombolo_clusterset::model::endpoint::IpFamily;
+use tombolo_clusterset::model::pod_name::PodName;
+use tombolo_clusterset::model::snapshot::GatewayPort;
+use tombolo_clusterset::operations::scaling::ScaledService;
+use tombolo_clusterset::peers::reachability::LinkState;
 use tombolo_clusterset::{ClusterId, Import, Locality, ServiceKey, SlicePort, Snapshot, Verdicts};
 use tombolo_wire::v1;
 

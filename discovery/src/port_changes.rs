@@ -3,8 +3,8 @@
 
 use std::borrow::Cow;
 
-use tombolo_clusterset::export::MAX_PORTS;
-use tombolo_clusterset::policy::MTLS_ANNOTATION;
+use tombolo_clusterset::model::export::MAX_PORTS;
+use tombolo_clusterset::model::policy::MTLS_ANNOTATION;
 use tombolo_clusterset::{EndpointSlice, Export, ServicePort, ServiceSpec, SlicePort};
 
 /// Finds the port in `other` that corresponds to `port`, which is one of `own`. The port number decides. Without a match, the
@@ -87,7 +87,7 @@ pub(crate) fn for_gateways(export: &Export, admitted: Option<&Export>) -> (Servi
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::endpoint::Protocol;
+    use tombolo_clusterset::model::endpoint::Protocol;
 
     use super::*;
 

@@ -12,9 +12,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rand::Rng;
-use tombolo_clusterset::moves::Move;
-use tombolo_clusterset::scaling::{Request, RequestError};
-use tombolo_clusterset::snapshot::{GATEWAYS_MAX, PolicyObject, SharedMap};
+use tombolo_clusterset::balance::moves::Move;
+use tombolo_clusterset::model::snapshot::{GATEWAYS_MAX, PolicyObject, SharedMap};
+use tombolo_clusterset::operations::scaling::{Request, RequestError};
 use tombolo_clusterset::{ClusterId, LinkState, Locality, Namespace, ServiceKey, VerdictTracker, Verdicts};
 use tombolo_traffic::token::fetched::KeySets;
 use tombolo_wire::convert::InvalidField;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tombolo_clusterset::policy::has_short_names;
+use tombolo_clusterset::model::policy::has_short_names;
 use tombolo_clusterset::{ClusterId, Export, Label, ServiceSpec, ServiceType};
 
 use crate::watched::ClustersetState;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use tombolo_clusterset::pod_name::PodName;
+use tombolo_clusterset::model::pod_name::PodName;
 use tombolo_clusterset::{ClusterId, Endpoint, EndpointSlice, Readiness};
 
 use crate::platform::AssignedAddresses;

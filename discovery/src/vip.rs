@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{ClusterId, Label, ServiceKey, fnv};
 
 /// How long a released address is reserved for its previous holder. Longer than any DNS cache keeps an answer with a TTL

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message as _;
-use tombolo_clusterset::drill::{Drill, DrillId};
-use tombolo_clusterset::policy::Grants;
-use tombolo_clusterset::snapshot::{EndpointChanges, endpoints_digest};
+use tombolo_clusterset::model::policy::Grants;
+use tombolo_clusterset::model::snapshot::{EndpointChanges, endpoints_digest};
+use tombolo_clusterset::operations::drill::{Drill, DrillId};
 use tombolo_clusterset::{ClusterId, ClusterView, ExportRecord, Namespace, ServiceKey};
 use tombolo_wire::convert::{self, InvalidField};
 use tombolo_wire::v1;
@@ -31,7 +31,7 @@ pub struct Trust {
     /// SHA-256 of the public key of each denied intermediate.
     pub denied: Vec<[u8; 32]>,
     /// The roots of other trust domains.
-    pub foreign: tombolo_clusterset::foreign::ForeignBundles,
+    pub foreign: tombolo_clusterset::model::foreign::ForeignBundles,
     /// Log index of the last change.
     pub revision: u64,
 }

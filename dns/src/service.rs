@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use tombolo_clusterset::reachability::Verdict;
+use tombolo_clusterset::peers::reachability::Verdict;
 use tombolo_clusterset::turns::round_robin;
 use tombolo_clusterset::{ClusterId, Import, Readiness, ServiceType};
 
 use crate::name::{self, Builder};
-use tombolo_clusterset::verdicts::Verdicts;
+use tombolo_clusterset::peers::verdicts::Verdicts;
 
 /// TTL of clusterset IPs in seconds. The IPs are fixed for the life of an import, so caching only delays its removal.
 pub const TTL_VIRTUAL: u32 = 5;

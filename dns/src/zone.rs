@@ -18,15 +18,15 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tombolo_clusterset::reachability::Verdict;
-use tombolo_clusterset::snapshot::{Change, SharedMap, changed_entries};
+use tombolo_clusterset::model::snapshot::{Change, SharedMap, changed_entries};
+use tombolo_clusterset::peers::reachability::Verdict;
 use tombolo_clusterset::{Import, ServiceKey, ServiceType, Snapshot};
 
 use crate::index::Index;
 use crate::name::{self, Builder, Labels};
 use crate::reverse::{self, Pointer, Pointers};
 use crate::service::{Addresses, Records, Service, TTL_VIRTUAL};
-use tombolo_clusterset::verdicts::Verdicts;
+use tombolo_clusterset::peers::verdicts::Verdicts;
 
 /// An immutable version of the zone.
 #[derive(Debug, Clone, Default)]

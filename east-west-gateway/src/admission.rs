@@ -4,8 +4,8 @@
 //! not leave through another tunnel, and two gateways cannot send it back and forth. Sidecars of this cluster
 //! reach the others through its gateway.
 
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::snapshot::LocalExport;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::snapshot::LocalExport;
 use tombolo_clusterset::{ClusterId, ServicePort, Snapshot};
 use tombolo_proxy::PortId;
 use tombolo_proxy::telemetry::{ErrorKind, FlowError};
@@ -89,7 +89,7 @@ fn serves(export: &LocalExport, port: &ServicePort, address: std::net::IpAddr) -
 #[cfg(test)]
 mod tests {
     use tombolo_clusterset::ServiceKey;
-    use tombolo_clusterset::snapshot::Scope;
+    use tombolo_clusterset::model::snapshot::Scope;
 
     use super::*;
     use crate::fixtures;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
-use tombolo_clusterset::link::LinkProfile;
+use tombolo_clusterset::peers::link::LinkProfile;
 use tombolo_daemon::address::HostPort;
 use tombolo_pool::choice::TUNNELS_DEFAULT;
 use tombolo_tunnel::limits::WINDOW_BUDGET;

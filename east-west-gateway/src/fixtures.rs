@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::snapshot::LocalExport;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::snapshot::LocalExport;
 use tombolo_clusterset::{
     ClusterId, ClusterView, Endpoint, EndpointSlice, Import, ImportedCluster, Label, Lease, Locality,
     LossPolicy, Readiness, ServiceKey, ServicePort, ServiceSpec, ServiceType, SlicePort, Snapshot, Version,

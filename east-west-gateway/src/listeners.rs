@@ -10,9 +10,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::endpoint::Readiness;
-use tombolo_clusterset::places::{ListenAddress, Target, gateway_places, places_of};
-use tombolo_clusterset::reachability::verdict;
+use tombolo_clusterset::model::endpoint::Readiness;
+use tombolo_clusterset::model::places::{ListenAddress, Target, gateway_places, places_of};
+use tombolo_clusterset::peers::reachability::verdict;
 use tombolo_clusterset::{ClusterId, Import, Lease, Link, LinkState, ServiceKey, Snapshot, Verdict};
 
 /// Listeners of one gateway, each with a file descriptor. 10,000 services with one or two ports and a few

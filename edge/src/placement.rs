@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::places::{ListenAddress, Target};
+use tombolo_clusterset::model::places::{ListenAddress, Target};
 use tombolo_edge_rules::{Gateway, Listener};
 use tombolo_traffic::gateway::report::GatewayReport;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tombolo_clusterset::calls::{Calls, CallsAnswer};
-use tombolo_clusterset::edges::Edges;
-use tombolo_clusterset::egress::EgressCalls;
+use tombolo_clusterset::mesh::calls::{Calls, CallsAnswer};
+use tombolo_clusterset::mesh::edges::Edges;
+use tombolo_clusterset::mesh::egress::EgressCalls;
 use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_observability::report::Report;
 use tombolo_trust::{SpiffeId, Subject};

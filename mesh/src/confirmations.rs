@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::confirmation::{Confirmation, LAG_AFTER, POLICIES_MAX};
-use tombolo_clusterset::node_mode::RETIRED_SUFFIX;
+use tombolo_clusterset::mesh::confirmation::{Confirmation, LAG_AFTER, POLICIES_MAX};
+use tombolo_clusterset::mesh::node_mode::RETIRED_SUFFIX;
 use tombolo_wire::v1;
 use tonic::Status;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{Stream, unfold};
 use tokio::sync::watch;
-use tombolo_clusterset::snapshot::{Change, PolicyObject, diff};
+use tombolo_clusterset::model::snapshot::{Change, PolicyObject, diff};
 use tombolo_clusterset::{Namespace, ServiceKey, Snapshot};
 use tombolo_traffic_api::policies::Audience;
 use tombolo_wire::convert::{InvalidField, address, meta_of, service_key};
@@ -198,7 +198,7 @@ mod tests {
 
     use proptest::prelude::*;
     use tombolo_clusterset::Import;
-    use tombolo_clusterset::snapshot::PolicyObject;
+    use tombolo_clusterset::model::snapshot::PolicyObject;
     use tombolo_test_support::fixtures::{self, key};
     use tombolo_wire::convert::{SnapshotBatch, address_bytes};
 

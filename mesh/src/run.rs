@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::watch;
-use tombolo_clusterset::{Snapshot, confirmation};
+use tombolo_clusterset::{Snapshot, mesh::confirmation};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::startup::Startup;

@@ -279,8 +279,8 @@ mod tests {
     use std::time::Duration;
 
     use tokio::sync::watch;
-    use tombolo_clusterset::drill::HttpFault;
-    use tombolo_clusterset::share::Share;
+    use tombolo_clusterset::model::share::Share;
+    use tombolo_clusterset::operations::drill::HttpFault;
     use tombolo_clusterset::{Drill, DrillKind};
     use tombolo_daemon::Seams;
     use tombolo_test_support::fixtures::{cluster, key};

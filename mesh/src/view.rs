@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tombolo_clusterset::snapshot::{PolicyObject, SharedMap, diff, known_addresses};
+use tombolo_clusterset::model::snapshot::{PolicyObject, SharedMap, diff, known_addresses};
 use tombolo_clusterset::{Import, ServiceKey, Snapshot};
 use tombolo_traffic_api::policies::Audience;
 use tombolo_traffic_api::{Object, Policies};

@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::sidecar_settings::SidecarSettings;
+use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_daemon::connection_limit::source_of;
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::pending_connections::PendingConnections;

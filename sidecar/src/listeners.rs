@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::places::{ListenAddress, Target, places_of};
+use tombolo_clusterset::model::places::{ListenAddress, Target, places_of};
 
 use crate::config::Mirror;
 
@@ -59,7 +59,7 @@ pub fn places(snapshot: &Snapshot) -> BTreeMap<ListenAddress, Target> {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::endpoint::Protocol;
+    use tombolo_clusterset::model::endpoint::Protocol;
 
     use super::*;
     use tombolo_test_support::fixtures::{self, cluster, key};

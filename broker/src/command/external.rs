@@ -1,7 +1,7 @@
 //! The commands about trust beyond the clusterset.
 
 use bytes::Bytes;
-use tombolo_clusterset::foreign::{ForeignDomain, ForeignId};
+use tombolo_clusterset::model::foreign::{ForeignDomain, ForeignId};
 use tombolo_trust::Fingerprint;
 
 /// A change of [`crate::state::ExternalTrust`].

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tombolo_clusterset::foreign::ForeignDomain;
+use tombolo_clusterset::model::foreign::ForeignDomain;
 use tombolo_daemon::{Seams, Shutdown, download};
 use tombolo_trust::WallClock;
 use tombolo_trust::foreign::{Bundle, Verifier};

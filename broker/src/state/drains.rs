@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tombolo_clusterset::drain::{
+use tombolo_clusterset::model::steering::Closing;
+use tombolo_clusterset::operations::drain::{
     Drain, End, Exporters, Outlook, Preparation, PublicCalls, Requirement, Rules, Schedule, outlook,
 };
-use tombolo_clusterset::evidence::{StepTally, Tally};
-use tombolo_clusterset::steering::Closing;
+use tombolo_clusterset::operations::evidence::{StepTally, Tally};
 use tombolo_clusterset::{ClusterId, ClusterView, Export, Lease, ServiceKey};
 
 use super::{Entry, EntryKey, Refusal, State, Verdict};

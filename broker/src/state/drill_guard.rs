@@ -2,7 +2,7 @@
 //!
 //! A broker asks this before it proposes the drill. So the rule can change without a new format of the log.
 
-use tombolo_clusterset::drain::outlook_without;
+use tombolo_clusterset::operations::drain::outlook_without;
 use tombolo_clusterset::{ClusterId, ClusterView, Drill, Export, ServiceKey, ServiceType};
 
 use super::{Refusal, State};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tombolo_clusterset::drill::{Callers, DRILL_MAX, Services};
+use tombolo_clusterset::operations::drill::{Callers, DRILL_MAX, Services};
 use tombolo_clusterset::{ClusterId, Drill, DrillId};
 
 use super::tokens::millis;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tombolo_clusterset::foreign::ForeignDomain;
+use tombolo_clusterset::model::foreign::ForeignDomain;
 use tombolo_trust::Fingerprint;
 
 use super::{Class, Entry, ForeignRecord, Refusal, Verdict};

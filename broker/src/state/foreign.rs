@@ -1,7 +1,7 @@
 //! The bundles of other trust domains.
 
 use bytes::Bytes;
-use tombolo_clusterset::foreign::ForeignDomain;
+use tombolo_clusterset::model::foreign::ForeignDomain;
 
 use super::{Entry, EntryKey, ExternalRefusal, Refusal, Trust, Verdict};
 use crate::command::{BundleEndpoint, Reply};

@@ -202,7 +202,7 @@ pub enum Refusal {
         cluster: ClusterId,
         services: Vec<ServiceKey>,
     },
-    #[error("cluster {0} would have more than {most} labels; remove some with --remove-label", most = tombolo_clusterset::steering::LABELS_MAX)]
+    #[error("cluster {0} would have more than {most} labels; remove some with --remove-label", most = tombolo_clusterset::model::steering::LABELS_MAX)]
     TooManyLabels(ClusterId),
     #[error(
         "no cluster has the label {0}, so no call could cross clusters; first run `tombolo cluster set CLUSTER --label {0}=VALUE`"
@@ -218,7 +218,7 @@ pub enum Refusal {
     // Drills.
     #[error("drill {id} is running; one at a time: wait, or stop it with `tombolo drill stop`", id = running.0)]
     DrillRunning { running: DrillId },
-    #[error("a drill lasts at most {most} s in all, this one {0} s; shorten its baseline, duration or recovery", most = tombolo_clusterset::drill::DRILL_MAX.as_secs())]
+    #[error("a drill lasts at most {most} s in all, this one {0} s; shorten its baseline, duration or recovery", most = tombolo_clusterset::operations::drill::DRILL_MAX.as_secs())]
     DrillTooLong(u64),
     #[error("a drill needs a baseline and a duration of at least one second each")]
     DrillTooShort,

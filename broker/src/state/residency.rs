@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use tombolo_clusterset::steering::LABELS_MAX;
+use tombolo_clusterset::model::steering::LABELS_MAX;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
 
 use super::{Entry, EntryKey, Refusal, State, Verdict};

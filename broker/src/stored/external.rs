@@ -1,7 +1,7 @@
 //! Encoding and decoding of the trust beyond the clusterset.
 
 use bytes::Bytes;
-use tombolo_clusterset::foreign::{ForeignDomain, ForeignNameError};
+use tombolo_clusterset::model::foreign::{ForeignDomain, ForeignNameError};
 use tombolo_trust::Fingerprint;
 
 use super::messages::change::Body;

@@ -20,8 +20,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use tombolo_clusterset::capacity::Capacity;
-use tombolo_clusterset::drain::{Rules, compat};
+use tombolo_clusterset::model::capacity::Capacity;
+use tombolo_clusterset::operations::drain::{Rules, compat};
 use tombolo_clusterset::{Drill, DrillKind};
 
 use super::CommandResult;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tombolo_clusterset::drain::Drain;
+use tombolo_clusterset::operations::drain::Drain;
 use tombolo_clusterset::{ClusterId, ClusterView, Drill, ExportRecord, Label, Namespace};
 use tombolo_trust::TokenId;
 

@@ -1,6 +1,6 @@
 //! Encoding and decoding of changes to a cluster, and of confinements. The log holds the operator's request.
 
-use tombolo_clusterset::steering::{Cost, LABELS_MAX};
+use tombolo_clusterset::model::steering::{Cost, LABELS_MAX};
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_wire::convert::{InvalidField, cluster_labels, label_messages, label_text, weight};
 use tombolo_wire::v1;

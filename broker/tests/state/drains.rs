@@ -2,8 +2,8 @@
 
 mod preparation;
 
-use tombolo_clusterset::drain::{End, Rules, Schedule};
-use tombolo_clusterset::evidence::{Count, StepTally};
+use tombolo_clusterset::operations::drain::{End, Rules, Schedule};
+use tombolo_clusterset::operations::evidence::{Count, StepTally};
 
 use super::*;
 

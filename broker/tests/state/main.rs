@@ -31,10 +31,10 @@ use tombolo_broker::stored::{
 };
 use tombolo_broker::watch_events::{member_entry, missed_changes};
 use tombolo_broker::watch_log::{CatchUp, WatchLog};
-use tombolo_clusterset::drill::HttpFault;
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::share::Share;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::share::Share;
+use tombolo_clusterset::operations::drill::HttpFault;
 use tombolo_clusterset::{
     ClusterId, Drill, DrillId, DrillKind, Endpoint, EndpointSlice, Export, Label, Lease, Locality,
     LossPolicy, Namespace, Readiness, ServiceKey, ServicePort, ServiceSpec, ServiceType, SlicePort,

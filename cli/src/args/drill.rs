@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
-use tombolo_clusterset::share::Share;
+use tombolo_clusterset::model::share::Share;
 use tombolo_clusterset::{ClusterId, DrillKind as Kind, ServiceKey};
 
 use super::{Clusters, parse_duration};

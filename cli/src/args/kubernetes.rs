@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args as ClapArgs, Subcommand};
 use tombolo_capture::exclusions::{Ports, Ranges};
 use tombolo_clusterset::mesh::{EXCLUDE_INBOUND_PORTS, EXCLUDE_OUTBOUND_PORTS, EXCLUDE_OUTBOUND_RANGES};
-use tombolo_clusterset::name::excerpt;
+use tombolo_clusterset::model::name::excerpt;
 use tombolo_clusterset::{ClusterId, Label, Namespace};
 use tombolo_daemon::address::HostPort;
 use tombolo_install::cloud::Cloud;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand};
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::share::Share;
-use tombolo_clusterset::steering::{ALL_PERCENT, Cost, check_label_text};
+use tombolo_clusterset::model::share::Share;
+use tombolo_clusterset::model::steering::{ALL_PERCENT, Cost, check_label_text};
 
 use super::{Clusters, parse_duration};
 

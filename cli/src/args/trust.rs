@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args as ClapArgs, Subcommand};
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::foreign::{ForeignDomain, ForeignId};
+use tombolo_clusterset::model::foreign::{ForeignDomain, ForeignId};
 use tombolo_trust::OperatorName;
 
 use super::parse_duration;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
 use serde::Serialize;
-use tombolo_clusterset::calls::{Call, CallCount};
+use tombolo_clusterset::mesh::calls::{Call, CallCount};
 use tombolo_clusterset::{Namespace, Snapshot};
 use tombolo_install::shell::workloads::{self, ServingPod};
 use tombolo_traffic::Kind;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
-use tombolo_clusterset::evidence::{CallClass, Tally};
+use tombolo_clusterset::model::call_result::CallClass;
+use tombolo_clusterset::operations::evidence::Tally;
 use tombolo_clusterset::{ClusterId, shortened_list};
 
 /// Most clusters in one line.
@@ -116,7 +117,7 @@ pub(super) fn evidence<'c>(judged: impl Iterator<Item = &'c Counts> + Clone) -> 
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::evidence::Count;
+    use tombolo_clusterset::operations::evidence::Count;
 
     use super::*;
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::drain::{Drain, End, Rules, Schedule};
-use tombolo_clusterset::steering::{ALL_PERCENT, CLOSE_AFTER_MAX};
+use tombolo_clusterset::model::steering::{ALL_PERCENT, CLOSE_AFTER_MAX};
+use tombolo_clusterset::operations::drain::{Drain, End, Rules, Schedule};
 use tombolo_daemon::seam::Seams;
 use tombolo_wire::v1;
 

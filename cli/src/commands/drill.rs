@@ -17,8 +17,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use tombolo_clusterset::drill::{Callers, HttpFault, Processes};
-use tombolo_clusterset::share::Share;
+use tombolo_clusterset::model::share::Share;
+use tombolo_clusterset::operations::drill::{Callers, HttpFault, Processes};
 use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind};
 use tombolo_wire::v1;
 

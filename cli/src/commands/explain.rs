@@ -7,9 +7,9 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde::Serialize;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::explain::{Explanation, Question, explain};
-use tombolo_clusterset::select::Rank;
+use tombolo_clusterset::balance::explain::{Explanation, Question, explain};
+use tombolo_clusterset::balance::select::Rank;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, ExportRecord, Label, Namespace, ServiceKey, ServiceName};
 
 use super::get::PortItem;
@@ -337,7 +337,7 @@ fn explain_service(
 
 fn explain_port(
     port: &tombolo_clusterset::ServicePort,
-    plan: &tombolo_clusterset::select::Plan,
+    plan: &tombolo_clusterset::balance::select::Plan,
     host: Option<&Host>,
     failed: &[FailedListener],
 ) -> Port {
@@ -346,7 +346,7 @@ fn explain_port(
     };
     let tiers = plan.tiers.iter().map(|tier| Tier {
         rank: rank_word(tier.rank),
-        share: f64::from(tier.share) / f64::from(tombolo_clusterset::select::SHARE_ALL),
+        share: f64::from(tier.share) / f64::from(tombolo_clusterset::balance::select::SHARE_ALL),
         endpoints: tier
             .candidates
             .iter()

@@ -16,8 +16,8 @@ pub(crate) mod network_policy;
 
 use anyhow::{Result, bail};
 use serde::Serialize;
-use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_clusterset::export::ServicePort;
+use tombolo_clusterset::model::endpoint::IpFamily;
+use tombolo_clusterset::model::export::ServicePort;
 use tombolo_wire::v1;
 
 use crate::args::{ResourceKind, Target, Viewpoint};
@@ -152,8 +152,8 @@ impl From<&v1::Condition> for ConditionItem {
     }
 }
 
-impl From<&tombolo_clusterset::conditions::Condition> for ConditionItem {
-    fn from(condition: &tombolo_clusterset::conditions::Condition) -> Self {
+impl From<&tombolo_clusterset::model::conditions::Condition> for ConditionItem {
+    fn from(condition: &tombolo_clusterset::model::conditions::Condition) -> Self {
         Self {
             condition_type: condition.condition_type.as_str().to_owned(),
             status: condition.status.as_str().to_owned(),

@@ -7,7 +7,7 @@ use std::io::IsTerminal;
 
 use anyhow::Result;
 use serde::Serialize;
-use tombolo_clusterset::policy::Grants;
+use tombolo_clusterset::model::policy::Grants;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, shortened_list};
 use tombolo_wire::v1;
 

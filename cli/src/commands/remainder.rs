@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
-use tombolo_clusterset::drain::{ARRIVALS_WINDOW, Arrivals, Reason};
+use tombolo_clusterset::operations::drain::{ARRIVALS_WINDOW, Arrivals, Reason};
 use tombolo_clusterset::{ClusterId, ServiceKey, shortened_list};
 
 use crate::operator::callers::{AgentReport, Callers};
@@ -216,7 +216,7 @@ impl ArrivalItem {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::drain::{Arrival, Volume};
+    use tombolo_clusterset::operations::drain::{Arrival, Volume};
 
     use super::*;
     use crate::commands::get::fixtures::{id, key};

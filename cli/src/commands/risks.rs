@@ -1,6 +1,6 @@
 //! "What if this cluster fails?", for `status` and the dashboard. Pure.
 
-use tombolo_clusterset::drain::{Risk, risk};
+use tombolo_clusterset::operations::drain::{Risk, risk};
 use tombolo_clusterset::{ClusterId, Lease};
 use tombolo_dashboard::RiskItem;
 

@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::time::timeout;
 use tombolo_clusterset::Drill;
-use tombolo_clusterset::drain::Drain;
+use tombolo_clusterset::operations::drain::Drain;
 use tombolo_daemon::address::HostPort;
 use tombolo_dashboard::RiskItem;
 use tombolo_wire::v1;

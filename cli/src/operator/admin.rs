@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::name::excerpt;
+use tombolo_clusterset::model::name::excerpt;
 use tombolo_install::shell::admin;
 use tombolo_install::shell::cluster::Cluster;
 

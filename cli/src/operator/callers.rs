@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use futures_util::future::join_all;
 use tokio::time::timeout;
-use tombolo_clusterset::caller_reports::CallerReport;
-use tombolo_clusterset::drain::Drain;
+use tombolo_clusterset::operations::caller_reports::CallerReport;
+use tombolo_clusterset::operations::drain::Drain;
 use tombolo_clusterset::{ClusterId, DrillId};
 use tombolo_wire::v1;
 

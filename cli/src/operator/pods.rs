@@ -4,7 +4,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use futures_util::future::{join_all, try_join_all};
 use prost::Message;
 use tombolo_clusterset::mesh::MESH_ADMIN_PORT;
-use tombolo_clusterset::name::excerpt;
+use tombolo_clusterset::model::name::excerpt;
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_install::shell::admin::{AGENT_PORT, DNS_ADMIN_PORT, GATEWAY_PORT, SystemPod, system_pods};
 use tombolo_install::shell::brokers::Placements;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::policy::Grants;
-use tombolo_clusterset::snapshot::Snapshot;
+use tombolo_clusterset::model::policy::Grants;
+use tombolo_clusterset::model::snapshot::Snapshot;
 use tombolo_clusterset::{ClusterId, ClusterView, Drill, Export, ExportRecord, Namespace, ServiceKey};
 use tombolo_wire::convert::{InvalidField, cluster_id, service_key};
 use tombolo_wire::v1;

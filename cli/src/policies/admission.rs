@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::pods::PodAccount;
-use tombolo_clusterset::snapshot::endpoints_use_mtls;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::pods::PodAccount;
+use tombolo_clusterset::model::snapshot::endpoints_use_mtls;
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
 use tombolo_traffic::access::{self, Call, Decider, Denial, Identity, Peer, Preview, Unknown};
 use tombolo_traffic::mtls::{MtlsMode, Workload};

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Context, Result};
-use tombolo_clusterset::endpoint::Protocol as Transport;
+use tombolo_clusterset::model::endpoint::Protocol as Transport;
 use tombolo_clusterset::{ClusterId, ServiceKey, shortened_list};
 use tombolo_edge_rules::{Gateway, Protocol, Routing, requested_host};
 use tombolo_traffic::Request;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tombolo_clusterset::calls::Call;
+use tombolo_clusterset::mesh::calls::Call;
 use tombolo_traffic::access::{self, Caller, Identity, Peer, Preview};
 use tombolo_traffic::mtls::{MtlsMode, Workload};
 use tombolo_traffic_api::Policies;

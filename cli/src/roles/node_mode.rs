@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use tombolo_clusterset::node_mode::RETIREMENT_MAX;
+use tombolo_clusterset::mesh::node_mode::RETIREMENT_MAX;
 use tombolo_daemon::startup::Startup;
 use tombolo_daemon::telemetry::{self, Identity};
 use tombolo_node_agent::node_mode::{self, Metrics, isolation, keeper};

@@ -17,7 +17,7 @@ pub mod request;
 use std::collections::BTreeMap;
 
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
-use tombolo_clusterset::{Namespace, confirmation, shortened_list};
+use tombolo_clusterset::{Namespace, mesh::confirmation, shortened_list};
 
 use crate::istio::{INJECT, NO_INJECTION};
 use modes::{Modes, Mtls};

@@ -12,8 +12,8 @@ mod templates;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use tombolo_clusterset::mesh::node_mode::{NODE_AGENT_ACCOUNT, OBJECT_NAME};
 use tombolo_clusterset::mesh::{MESH_SERVICE, SETTINGS_CONFIG_MAP};
-use tombolo_clusterset::node_mode::{NODE_AGENT_ACCOUNT, OBJECT_NAME};
 use tombolo_injection::Sidecar;
 use tombolo_kubernetes::api::well_known::{EDGE_CONTROLLER, LEASE, RELEASED_PORTS, STATE_CONFIG_MAP};
 
@@ -23,7 +23,7 @@ pub use crds::{crds, is_ours as is_our_crd};
 pub use generated::generated_templates;
 pub(crate) use security::{container_security, pod_security};
 pub use sidecars::FIRST_MINOR_WITH_POLICY;
-pub use tombolo_clusterset::node_mode::node_agent_namespace;
+pub use tombolo_clusterset::mesh::node_mode::node_agent_namespace;
 pub use tombolo_injection::parts::{RULES, SIDECAR};
 
 pub(crate) use sidecars::webhook::secret as webhook_secret;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::extra_ports::{self, EXTRA_PORTS_ANNOTATION};
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::extra_ports::{self, EXTRA_PORTS_ANNOTATION};
 
 /// Ports by protocol and number.
 pub type Ports = BTreeSet<(Protocol, u16)>;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use kube::ResourceExt;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::policy::balances_requests;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::policy::balances_requests;
 use tombolo_clusterset::{ServicePort, ServiceSpec, ServiceType};
 use tombolo_kubernetes::api::ServiceImport;
 use tombolo_kubernetes::api::multicluster::ImportPort;

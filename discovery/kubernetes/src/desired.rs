@@ -22,9 +22,9 @@ pub mod slices;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_clusterset::places::{BoundPlaces, ListenerState};
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::endpoint::IpFamily;
+use tombolo_clusterset::model::places::{BoundPlaces, ListenerState};
+use tombolo_clusterset::model::snapshot::GatewayPort;
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
 
 /// Settings of this cluster that its objects depend on.

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use kube::runtime::watcher::Event;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::places::{BoundPlaces, ListenAddress, ListenerState, Target};
-use tombolo_clusterset::snapshot::GatewayPort;
-use tombolo_clusterset::verdicts::VerdictTracker;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::places::{BoundPlaces, ListenAddress, ListenerState, Target};
+use tombolo_clusterset::model::snapshot::GatewayPort;
+use tombolo_clusterset::peers::verdicts::VerdictTracker;
 use tombolo_clusterset::{
     ClusterId, ClusterView, Endpoint, EndpointSlice, Import, ImportedCluster, Label, Lease, LinkState,
     Locality, LossPolicy, Namespace, Readiness, ServiceKey, ServicePort, ServiceSpec, ServiceType, SlicePort,

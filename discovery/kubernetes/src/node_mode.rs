@@ -8,7 +8,7 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use data_encoding::HEXLOWER;
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::node_mode::{
+use tombolo_clusterset::mesh::node_mode::{
     NODE_AGENT_ACCOUNT, NamespaceState, NodePod, NodePods, Versions, node_agent_namespace,
 };
 use tombolo_discovery::shell::platform::PodIdentity;

@@ -9,7 +9,7 @@ pub mod service;
 pub mod slice;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition as ApiCondition, ObjectMeta, Time};
-use tombolo_clusterset::conditions::Condition;
+use tombolo_clusterset::model::conditions::Condition;
 
 pub use import::{OwnImport, OwnImportStatus};
 pub use pods::SelectedPods;
@@ -115,7 +115,7 @@ pub fn with_transition_times(
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::conditions::{ConditionStatus, ConditionType};
+    use tombolo_clusterset::model::conditions::{ConditionStatus, ConditionType};
 
     use super::*;
 

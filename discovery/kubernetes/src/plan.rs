@@ -22,7 +22,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition as ApiCondition;
 use serde_json::Value;
-use tombolo_clusterset::sidecar_settings::SidecarSettings;
+use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::{Import, ServiceKey, ServiceType};
 use tombolo_discovery::platform::{AssignmentProblem, ImportState, View};
 use tombolo_traffic::ObjectName;

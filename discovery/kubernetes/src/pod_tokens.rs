@@ -8,7 +8,7 @@ use data_encoding::BASE64URL_NOPAD;
 use k8s_openapi::api::authentication::v1::TokenReviewStatus;
 use serde::Deserialize;
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::name::excerpt;
+use tombolo_clusterset::model::name::excerpt;
 use tombolo_discovery::shell::platform::PodIdentity;
 use tombolo_trust::ServiceAccount;
 

@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::mesh::WEBHOOK_PORT;
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::snapshot::GatewayPort;
 use tombolo_clusterset::{ServiceKey, fnv};
 
 /// The numbers to allocate. They are above the ports on which a gateway accepts tunnels. They are below Linux's ephemeral

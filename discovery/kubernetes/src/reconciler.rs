@@ -30,7 +30,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice as ApiSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::runtime::watcher::Event;
-use tombolo_clusterset::places::BoundPlaces;
+use tombolo_clusterset::model::places::BoundPlaces;
 use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_discovery::manifest::{Change, Manifests};
 use tombolo_discovery::platform::{AssignmentProblem, ClusterProblem, OwnGateways, View};

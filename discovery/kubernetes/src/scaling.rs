@@ -1,4 +1,4 @@
-//! The [replica floors](tombolo_clusterset::scaling) of this cluster: when to read a workload, what to store, and what to report. Pure.
+//! The [replica floors](tombolo_clusterset::operations::scaling) of this cluster: when to read a workload, what to store, and what to report. Pure.
 
 mod export;
 mod managers;

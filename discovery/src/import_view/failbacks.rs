@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::failback::{GradualFailback, Observation};
-use tombolo_clusterset::moves::Cause;
-use tombolo_clusterset::policy::{fails_back_gradually, kube_proxy_prefers_local};
-use tombolo_clusterset::select::ENDPOINTS_MIN;
+use tombolo_clusterset::balance::failback::{GradualFailback, Observation};
+use tombolo_clusterset::balance::moves::Cause;
+use tombolo_clusterset::balance::select::ENDPOINTS_MIN;
+use tombolo_clusterset::model::policy::{fails_back_gradually, kube_proxy_prefers_local};
 use tombolo_clusterset::{ClusterId, ImportedCluster, Lease, Readiness, ServiceKey, ServiceSpec};
 
 use super::Inputs;

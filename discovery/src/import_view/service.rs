@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tombolo_clusterset::conditions::{self, of_import};
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::merge::{Conflict, MergeResult, merge};
-use tombolo_clusterset::pod_name::PodName;
-use tombolo_clusterset::policy::follows_drains;
-use tombolo_clusterset::scaling::ramps;
-use tombolo_clusterset::select::{is_short_of_endpoints, usually_ready};
-use tombolo_clusterset::snapshot::{GatewayPort, History};
+use tombolo_clusterset::balance::select::{is_short_of_endpoints, usually_ready};
+use tombolo_clusterset::model::conditions::{self, of_import};
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::merge::{Conflict, MergeResult, merge};
+use tombolo_clusterset::model::pod_name::PodName;
+use tombolo_clusterset::model::policy::follows_drains;
+use tombolo_clusterset::model::snapshot::{GatewayPort, History};
+use tombolo_clusterset::operations::scaling::ramps;
 use tombolo_clusterset::{
     ClusterId, EndpointSlice, ExportRecord, Import, ImportedCluster, ServiceKey, ServicePort, ServiceSpec,
     ServiceType, SlicePort, shortened_list,

@@ -3,11 +3,11 @@ mod platform_addresses;
 mod pod_names;
 
 use std::net::IpAddr;
-use tombolo_clusterset::conditions::ConditionStatus;
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::conditions::ConditionStatus;
+use tombolo_clusterset::model::snapshot::GatewayPort;
 
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
 use tombolo_clusterset::{
     Endpoint, EndpointSlice, Import, ImportedCluster, Label, Locality, LossPolicy, Readiness, ServicePort,
     ServiceSpec, ServiceType, SlicePort,

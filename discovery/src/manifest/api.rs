@@ -5,7 +5,7 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
 
 use super::scalar::{Family, PortNumber, Transport};
 use super::{ExportManifest, ServiceManifest, SliceManifest, export, service, slice};

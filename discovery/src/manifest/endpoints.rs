@@ -2,7 +2,7 @@
 //! into slices.
 
 use serde::Deserialize;
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{Endpoint, EndpointSlice, Label, Readiness, ServiceName};
 
 use super::documents::Document;

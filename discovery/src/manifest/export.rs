@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use tombolo_clusterset::loss_policy::ON_LOSS_ANNOTATION;
-use tombolo_clusterset::policy::{SUBSET_LABELS_ANNOTATION, subset_labels};
-use tombolo_clusterset::scaling::{Request, RequestError};
+use tombolo_clusterset::model::loss_policy::ON_LOSS_ANNOTATION;
+use tombolo_clusterset::model::policy::{SUBSET_LABELS_ANNOTATION, subset_labels};
+use tombolo_clusterset::operations::scaling::{Request, RequestError};
 use tombolo_clusterset::{LossPolicy, ServiceKey, ServiceName};
 
 use super::documents::Document;

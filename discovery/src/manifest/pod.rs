@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use tombolo_clusterset::name::excerpt;
-use tombolo_clusterset::pods::{AddressedPod, PodAccount};
+use tombolo_clusterset::model::name::excerpt;
+use tombolo_clusterset::model::pods::{AddressedPod, PodAccount};
 
 use super::documents::Document;
 use super::scalar::with_first_line;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Deserialize;
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::name::excerpt;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::name::excerpt;
 use tombolo_clusterset::{Label, Namespace, ServiceKey, ServiceName};
 
 use super::documents::Document;

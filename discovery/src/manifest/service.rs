@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde::Deserialize;
-use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_clusterset::export::{MAX_PORTS, SessionAffinity};
-use tombolo_clusterset::name::excerpt;
-use tombolo_clusterset::policy::{FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET};
+use tombolo_clusterset::model::endpoint::IpFamily;
+use tombolo_clusterset::model::export::{MAX_PORTS, SessionAffinity};
+use tombolo_clusterset::model::name::excerpt;
+use tombolo_clusterset::model::policy::{FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET};
 use tombolo_clusterset::{ServiceKey, ServiceName, ServicePort};
 
 use super::documents::Document;

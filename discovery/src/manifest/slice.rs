@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{Endpoint, EndpointSlice, Label, Readiness, ServiceKey, ServiceName, SlicePort};
 
 use super::documents::Document;

@@ -1,6 +1,6 @@
 use super::*;
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
 use tombolo_clusterset::{LossPolicy, Readiness};
 
 const SERVICE: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: web, namespace: shop}\nspec:\n  ports:\n  - {name: http, port: 80, targetPort: 8080}\n";

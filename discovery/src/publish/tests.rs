@@ -1,4 +1,4 @@
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{ClusterId, EndpointSlice, LossPolicy, ServiceSpec, ServiceType};
 
 use super::*;
@@ -13,7 +13,7 @@ fn wanted(exports: &[(&str, &str)]) -> BTreeMap<ServiceKey, Arc<Export>> {
         service_type: ServiceType::Headless,
         ports: Vec::new(),
         ip_families: Vec::new(),
-        session_affinity: tombolo_clusterset::export::SessionAffinity::None,
+        session_affinity: tombolo_clusterset::model::export::SessionAffinity::None,
         session_affinity_timeout_seconds: None,
         internal_traffic_policy: String::new(),
         traffic_distribution: String::new(),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::conditions::{Condition, ExportValidity, Publication, of_export};
+use tombolo_clusterset::model::conditions::{Condition, ExportValidity, Publication, of_export};
 use tombolo_wire::v1;
 
 use super::Reconciler;

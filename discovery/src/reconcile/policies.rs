@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::snapshot::{PolicyObject, SharedMap};
+use tombolo_clusterset::model::snapshot::{PolicyObject, SharedMap};
 use tombolo_traffic::ObjectName;
 use tombolo_traffic::token::fetched::KeySets;
 use tombolo_traffic_api::Object;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::Rng;
-use tombolo_clusterset::capacity::Capacity;
-use tombolo_clusterset::scaling::{Request, RequestError, SERVICES_MAX, ScaledService};
+use tombolo_clusterset::model::capacity::Capacity;
+use tombolo_clusterset::operations::scaling::{Request, RequestError, SERVICES_MAX, ScaledService};
 use tombolo_clusterset::{Export, ServiceKey};
 
 use super::Reconciler;

@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::moves::Move;
+use tombolo_clusterset::balance::moves::Move;
 use tombolo_daemon::address::HostPort;
 use tombolo_daemon::ready::{Blocker, Readiness};
 use tombolo_daemon::seam::Seams;

@@ -8,7 +8,7 @@ use rand::Rng;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::caller_reports::{CallerReport, CallerReports};
+use tombolo_clusterset::operations::caller_reports::{CallerReport, CallerReports};
 use tombolo_daemon::seam::Seams;
 use tombolo_wire::local::RunningDrill;
 use tombolo_wire::v1;

@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
-use tombolo_clusterset::pods::PodTable;
+use tombolo_clusterset::model::pods::PodTable;
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;

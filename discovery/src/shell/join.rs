@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::snapshot::GATEWAYS_MAX;
+use tombolo_clusterset::model::snapshot::GATEWAYS_MAX;
 use tombolo_daemon::address::HostPort;
 use tombolo_daemon::lookup::NameCache;
 use tombolo_daemon::seam::Seams;

@@ -9,7 +9,7 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::name::excerpt;
+use tombolo_clusterset::model::name::excerpt;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::shutdown::Shutdown;

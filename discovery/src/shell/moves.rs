@@ -11,10 +11,10 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tombolo_clusterset::moves::{
+use tombolo_clusterset::balance::moves::{
     Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, further_warning, warning_start,
 };
-use tombolo_clusterset::policy::FAILBACK_ANNOTATION;
+use tombolo_clusterset::model::policy::FAILBACK_ANNOTATION;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use crate::platform::ClusterProblem;
@@ -225,7 +225,7 @@ fn figures(moved: &Move, recent: RecentCalls) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::moves::{Successes, is_warning_about};
+    use tombolo_clusterset::balance::moves::{Successes, is_warning_about};
     use tombolo_test_support::fixtures::{cluster, key};
     use tombolo_wire::convert::{moves_report, reported_moves};
 

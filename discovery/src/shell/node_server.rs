@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use tombolo_clusterset::fnv;
-use tombolo_clusterset::node_mode::{LIST_WAIT, PodReport, REPORTS_MAX};
+use tombolo_clusterset::mesh::node_mode::{LIST_WAIT, PodReport, REPORTS_MAX};
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_wire::v1;
 use tombolo_wire::v1::nodes_server::Nodes;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
-use tombolo_clusterset::name::excerpt;
+use tombolo_clusterset::model::name::excerpt;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::uds::Socket;
 use tombolo_trust::Role;

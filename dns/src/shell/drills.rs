@@ -72,7 +72,7 @@ mod tests {
 
     use tokio::sync::watch;
     use tokio::time::Instant;
-    use tombolo_clusterset::drill::{Drill, DrillId, DrillKind};
+    use tombolo_clusterset::operations::drill::{Drill, DrillId, DrillKind};
     use tombolo_daemon::seam::clock::HostClock;
     use tombolo_wire::local::RunningDrill;
 

@@ -16,7 +16,7 @@ use tombolo_wire::local::{LinkTable, LinksFeed, SnapshotFeed};
 
 use super::metrics::Metrics;
 use crate::zone::{Zone, ZoneBuilder};
-use tombolo_clusterset::verdicts::{VerdictTracker, Verdicts};
+use tombolo_clusterset::peers::verdicts::{VerdictTracker, Verdicts};
 
 /// Changes within this time are combined into one zone. It is short because a new export must be visible within a second, and
 /// longer than the time between changes during a burst.

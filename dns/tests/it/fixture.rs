@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tombolo_clusterset::VerdictTracker;
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::reachability::{Lease, LinkState};
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::lease::Lease;
+use tombolo_clusterset::peers::reachability::LinkState;
 use tombolo_clusterset::{
     ClusterId, ClusterView, Endpoint, EndpointSlice, Import, ImportedCluster, Label, Locality, LossPolicy,
     Readiness, ServiceKey, ServicePort, ServiceSpec, ServiceType, SlicePort, Snapshot, Version,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use hickory_proto::op::Message;
 use hickory_proto::rr::RecordType;
 use rand::rngs::StdRng;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_dns::edns::Transport;
 use tombolo_dns::respond::Responder;
 use tombolo_dns::zone::Zone;

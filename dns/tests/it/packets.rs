@@ -10,7 +10,7 @@ use hickory_proto::serialize::binary::BinEncodable;
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_dns::answer::Rcode;
 use tombolo_dns::edns::{OPT_OCTETS, Transport};
 use tombolo_dns::fast::{self, Scratch};

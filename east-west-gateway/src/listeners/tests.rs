@@ -1,5 +1,5 @@
-use tombolo_clusterset::endpoint::Protocol::{self, Tcp, Udp};
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::endpoint::Protocol::{self, Tcp, Udp};
+use tombolo_clusterset::model::snapshot::GatewayPort;
 
 use super::*;
 use crate::fixtures;

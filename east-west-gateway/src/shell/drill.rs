@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::drill::Cut;
+use tombolo_clusterset::operations::drill::Cut;
 use tombolo_daemon::seam::clock::at;
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_tunnel::Endpoint;

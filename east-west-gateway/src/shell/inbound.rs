@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_proxy::PortId;
 use tombolo_proxy::telemetry::FlowError;
 use tombolo_tunnel::{Accept, IncomingFlow, Kind, Refusal, Tunnel};

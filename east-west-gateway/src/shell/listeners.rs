@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tombolo_clusterset::places::{BoundPlaces, ListenAddress, ListenerState};
+use tombolo_clusterset::model::places::{BoundPlaces, ListenAddress, ListenerState};
 use tombolo_clusterset::{ServiceKey, Snapshot};
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::clock::at;

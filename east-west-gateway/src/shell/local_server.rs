@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use futures_util::stream::{Stream, StreamExt};
 use tokio::sync::{SetOnce, watch};
 use tokio_stream::wrappers::WatchStream;
-use tombolo_clusterset::places::BoundPlaces;
+use tombolo_clusterset::model::places::BoundPlaces;
 use tombolo_daemon::Shutdown;
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_daemon::uds::Socket;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
-use tombolo_clusterset::link::LinkProfile;
+use tombolo_clusterset::peers::link::LinkProfile;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
 use tombolo_daemon::supervise::{SuperviseError, infallible};
 use tombolo_daemon::uds::UdsError;

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::pods::PodTable;
+use tombolo_clusterset::model::pods::PodTable;
 use tombolo_daemon::uds;
 use tombolo_trust::issue::LEAF_TTL;
 use tombolo_trust::{Intermediate, Serial, SpiffeId};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
-use tombolo_clusterset::snapshot::PolicyObject;
+use tombolo_clusterset::model::snapshot::PolicyObject;
 use tombolo_gateway::Transport;
 
 use crate::backend::{self, ask_over};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tombolo_clusterset::LinkState;
-use tombolo_clusterset::drill::DrillKind;
+use tombolo_clusterset::operations::drill::DrillKind;
 use tombolo_gateway::Transport;
 use tombolo_wire::v1;
 

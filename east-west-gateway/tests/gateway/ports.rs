@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{Import, ServiceKey, Snapshot};
 use tombolo_gateway::Transport;
 
@@ -191,7 +191,7 @@ async fn a_port_is_not_reused_for_another_service_at_once() {
     let back = payments.port();
     change_import(&sites[0], "checkout", |import| import.gateway_ports.clear());
     change_import(&sites[0], "payments", |import| {
-        let port = tombolo_clusterset::snapshot::GatewayPort {
+        let port = tombolo_clusterset::model::snapshot::GatewayPort {
             protocol: Protocol::Tcp,
             port: PORT,
             endpoint: None,

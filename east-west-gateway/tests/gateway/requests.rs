@@ -8,8 +8,8 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
-use tombolo_clusterset::policy::ADAPTIVE_ANNOTATION;
-use tombolo_clusterset::snapshot::PolicyObject;
+use tombolo_clusterset::model::policy::ADAPTIVE_ANNOTATION;
+use tombolo_clusterset::model::snapshot::PolicyObject;
 use tombolo_clusterset::{Import, Readiness};
 use tombolo_gateway::Transport;
 

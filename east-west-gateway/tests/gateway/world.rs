@@ -8,8 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tombolo_clusterset::snapshot::{GatewayPort, LocalExport, SharedMap};
-use tombolo_clusterset::steering::{Cost, Steering};
+use tombolo_clusterset::model::snapshot::{GatewayPort, LocalExport, SharedMap};
+use tombolo_clusterset::model::steering::{Cost, Steering};
 use tombolo_clusterset::{
     ClusterId, ClusterView, Import, ImportedCluster, Label, Lease, Locality, LossPolicy, ServiceKey,
     Snapshot, Version,

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tombolo_clusterset::endpoint::Protocol as Transport;
 use tombolo_clusterset::mesh::{SETTINGS_CONFIG_MAP, SETTINGS_KEY, SIDECAR_ADMIN_PORT};
+use tombolo_clusterset::model::endpoint::Protocol as Transport;
 use tombolo_edge_rules::feed::Feed;
 use tombolo_edge_rules::review::{Fault, Review};
 use tombolo_edge_rules::{Builder, CONTROLLER, Document, GATEWAY_API, Gateway, Ingress, Ingresses, Name};

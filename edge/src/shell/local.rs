@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use tokio::sync::watch;
-use tombolo_clusterset::snapshot::Interest;
+use tombolo_clusterset::model::snapshot::Interest;
 use tombolo_daemon::supervise::infallible;
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_edge_rules::Settings;

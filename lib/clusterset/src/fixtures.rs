@@ -5,15 +5,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::capacity::Capacity;
-use crate::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol, Readiness, SlicePort};
-use crate::export::{Export, ExportRecord, ServicePort, ServiceSpec, ServiceType, SessionAffinity};
-use crate::locality::Locality;
-use crate::loss_policy::LossPolicy;
-use crate::name::{ClusterId, Label, ServiceKey};
-use crate::reachability::{Lease, Link, LinkState};
-use crate::select::Signals;
-use crate::snapshot::{ClusterView, Import, ImportedCluster, Snapshot};
+use crate::balance::select::Signals;
+use crate::model::capacity::Capacity;
+use crate::model::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol, Readiness, SlicePort};
+use crate::model::export::{Export, ExportRecord, ServicePort, ServiceSpec, ServiceType, SessionAffinity};
+use crate::model::lease::Lease;
+use crate::model::locality::Locality;
+use crate::model::loss_policy::LossPolicy;
+use crate::model::name::{ClusterId, Label, ServiceKey};
+use crate::model::snapshot::{ClusterView, Import, ImportedCluster, Snapshot};
+use crate::peers::reachability::{Link, LinkState};
 
 pub(crate) fn id(text: &str) -> ClusterId {
     ClusterId::parse(text).expect("a valid cluster id")

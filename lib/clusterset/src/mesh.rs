@@ -1,6 +1,16 @@
-//! Names and settings that the parts of the mesh share in Kubernetes: the injected sidecar, the agent and the installer.
+//! What the parts of the service mesh share. This file has the names and settings of the injected sidecar.
+//!
+//! [`sidecar_settings`], [`confirmation`] and [`node_mode`] are their messages. [`calls`], [`edges`] and [`egress`] are their counts.
 
-use crate::endpoint::Endpoint;
+pub mod calls;
+pub mod confirmation;
+pub mod edges;
+pub mod egress;
+pub mod node_mode;
+pub mod sidecar_settings;
+
+pub use crate::model::endpoint::SIDECAR_LABEL;
+use crate::model::endpoint::{EXCLUDED_PORTS_LABEL, Endpoint};
 
 /// Label of namespaces and pods: `enabled` requests a sidecar. `disabled` on a pod excepts it from its namespace.
 pub const MESH_LABEL: &str = "tombolo.io/mesh";
@@ -11,19 +21,16 @@ pub const ENABLED: &str = "enabled";
 /// Value of [`MESH_LABEL`] that excepts a pod.
 pub const DISABLED: &str = "disabled";
 
-/// Label of every pod with a sidecar. Its value is the version of the sidecar.
-pub const SIDECAR_LABEL: &str = "tombolo.io/sidecar";
-
 /// Audience of the service account tokens with which pods identify themselves.
 pub const TOKEN_AUDIENCE: &str = "mesh.tombolo.io";
 
-/// ConfigMap in Tombolo's namespace with the [settings](crate::sidecar_settings) of the cluster, as JSON in the key [`SETTINGS_KEY`].
+/// ConfigMap in Tombolo's namespace with the [settings](crate::mesh::sidecar_settings) of the cluster, as JSON in the key [`SETTINGS_KEY`].
 pub const SETTINGS_CONFIG_MAP: &str = "tombolo-sidecars";
 
 /// Key in [`SETTINGS_CONFIG_MAP`].
 pub const SETTINGS_KEY: &str = "settings.json";
 
-/// Environment variable with the [settings](crate::sidecar_settings) of a sidecar in a pod.
+/// Environment variable with the [settings](crate::mesh::sidecar_settings) of a sidecar in a pod.
 pub const SETTINGS_VARIABLE: &str = "TOMBOLO_SIDECAR_SETTINGS";
 
 /// Service in Tombolo's namespace from which sidecars get certificates and configuration.
@@ -94,7 +101,7 @@ pub const EXCLUDE_OUTBOUND_RANGES: PodSetting = PodSetting {
 
 /// Ports of the pod that others reach without its sidecar.
 pub const EXCLUDE_INBOUND_PORTS: PodSetting = PodSetting {
-    annotation: "tombolo.io/exclude-inbound-ports",
+    annotation: EXCLUDED_PORTS_LABEL,
     variable: "TOMBOLO_EXCLUDE_INBOUND_PORTS",
 };
 
@@ -141,7 +148,8 @@ impl Endpoint {
     #[must_use]
     pub fn accepts_other_clusters(&self, port: u16) -> bool {
         let version = self.labels.get(SIDECAR_LABEL);
-        self.needs_mtls(port) && version.is_some_and(|version| crate::confirmation::is_supported_by(version))
+        self.needs_mtls(port)
+            && version.is_some_and(|version| crate::mesh::confirmation::is_supported_by(version))
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::mesh::egress::EgressProtocol;
 use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_traffic::ObjectName;
 use tombolo_traffic::egress::{Address, GatewayName, ListedPort, Listings, host_name};

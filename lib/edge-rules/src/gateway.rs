@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::endpoint::Protocol as Transport;
+use tombolo_clusterset::model::endpoint::Protocol as Transport;
 use tombolo_traffic::ObjectName;
 use tombolo_traffic::decide::{Availability, drawn};
 use tombolo_traffic::keys::{BackendTls, ClientCheck, KeyPair};

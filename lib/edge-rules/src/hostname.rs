@@ -29,7 +29,7 @@ impl Hostname {
             true => Ok(Self(name.into())),
             false => Err(format!(
                 "'{}' is not a host name; write a name such as shop.example.com or *.example.com, without a port",
-                tombolo_clusterset::name::excerpt(text)
+                tombolo_clusterset::model::name::excerpt(text)
             )),
         }
     }

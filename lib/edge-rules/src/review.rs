@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::endpoint::Protocol as Transport;
+use tombolo_clusterset::model::endpoint::Protocol as Transport;
 use tombolo_traffic::model::BackendKind;
 
 use crate::document::{Document, Name};

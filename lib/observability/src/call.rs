@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use tombolo_clusterset::edges::Security;
-use tombolo_clusterset::pods::PodAccount;
+use tombolo_clusterset::mesh::edges::Security;
+use tombolo_clusterset::model::pods::PodAccount;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_traffic::ObjectName;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::calls::{Call, CallCount, Calls, Count};
-use tombolo_clusterset::pods::PodAccount;
+use tombolo_clusterset::mesh::calls::{Call, CallCount, Calls, Count};
+use tombolo_clusterset::model::pods::PodAccount;
 
 /// Most rows, 300 bytes each.
 const CALLS_MAX: usize = 2_000;

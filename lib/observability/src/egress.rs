@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
-use tombolo_clusterset::egress::{EgressCalls, EgressCount};
+use tombolo_clusterset::mesh::egress::{EgressCalls, EgressCount};
 
 /// Most rows and series. The application chooses the hosts, so a crawler would have no end of them.
 const ROWS_MAX: usize = 500;

@@ -3,13 +3,13 @@
 mod json;
 
 use std::borrow::Cow;
-use std::fmt::{self, Write};
+use std::fmt;
 use std::net::SocketAddr;
 
 use jiff::fmt::temporal::DateTimePrinter;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
-use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use crate::call::{Details, Direction, Labels, Measurements};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::mesh::edges::Security;
 use tombolo_traffic::{Kind, ObjectName};
 
 use crate::Observer;

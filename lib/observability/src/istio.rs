@@ -5,7 +5,7 @@ use std::fmt;
 
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-use tombolo_clusterset::edges::{DURATION_BOUNDS_MS, Security};
+use tombolo_clusterset::mesh::edges::{DURATION_BOUNDS_MS, Security};
 
 use crate::call::{CLIENT_GONE, Cause, Direction, Labels, Protocol};
 use crate::reporter::Reporter;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tombolo_clusterset::edges::{Edge, Edges, Traffic};
-use tombolo_clusterset::snapshot::Import;
-use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::mesh::edges::{Edge, Edges, Traffic};
+use tombolo_clusterset::model::snapshot::Import;
+use tombolo_clusterset::model::steering::ALL_PERCENT;
 use tombolo_clusterset::{ClusterId, Link, Readiness, ServiceKey};
 use tombolo_traffic::decide::{Availability, shares};
 use tombolo_traffic::model::Action;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use foldhash::HashMap;
 use parking_lot::{Mutex, RwLock};
-use tombolo_clusterset::edges::{Durations, Traffic};
+use tombolo_clusterset::mesh::edges::{Durations, Traffic};
 
 use crate::call::{Labels, Measurements};
 use crate::workload::Workload;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tombolo_clusterset::dispatch::tunnel_wait;
+use tombolo_clusterset::balance::dispatch::tunnel_wait;
 use tombolo_clusterset::{Link, LinkState};
 use tombolo_tunnel::Kind;
 use tombolo_tunnel::limits::{FLOWS_PER_SIDECAR, FLOWS_PER_TUNNEL};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::pods::PodAccount;
+use tombolo_clusterset::model::pods::PodAccount;
 use tombolo_observability::calls::InboundCall;
 use tombolo_traffic::access::{
     self, Denial, Identity, Peer, Rules, Verdict, decide, decide_after_authorizers,

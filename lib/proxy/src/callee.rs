@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::places::Target;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::places::Target;
+use tombolo_clusterset::model::snapshot::Scope;
 
 /// The placeholder name for an address that belongs to no service.
 #[expect(clippy::expect_used, reason = "the text is a valid name")]

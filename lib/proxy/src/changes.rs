@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 use imbl::ordmap::DiffItem;
 use tokio::sync::watch;
-use tombolo_clusterset::policy::close_remote_after;
+use tombolo_clusterset::model::policy::close_remote_after;
 use tombolo_clusterset::{ClusterId, Drill, Import, ServiceKey, Snapshot, Steering};
 use tombolo_wire::local::SnapshotFeed;
 

@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, Drill, DrillId};
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::supervise::TaskResult;

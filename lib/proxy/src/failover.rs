@@ -9,10 +9,10 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use rand::Rng;
 use tombolo_clusterset::balance::failover::Failover;
+use tombolo_clusterset::balance::moves::{Cause, Move, MovedCalls};
 use tombolo_clusterset::balance::places::Place;
 use tombolo_clusterset::balance::served::ServedCalls;
-use tombolo_clusterset::call_result::CallResult;
-use tombolo_clusterset::moves::{Cause, Move, MovedCalls};
+use tombolo_clusterset::model::call_result::CallResult;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use self::public_clients::PublicClients;

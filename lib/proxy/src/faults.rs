@@ -8,7 +8,7 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use rand::Rng;
 use tokio::time::Instant;
-use tombolo_clusterset::drill::{FaultTally, FaultedRequest, HttpFault};
+use tombolo_clusterset::operations::drill::{FaultTally, FaultedRequest, HttpFault};
 use tombolo_clusterset::{DrillId, ServiceKey};
 use tombolo_wire::local::RunningDrill;
 use tombolo_wire::v1;
@@ -124,7 +124,7 @@ impl DrillFault {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::share::Share;
+    use tombolo_clusterset::model::share::Share;
     use tombolo_clusterset::{Drill, DrillKind};
     use tombolo_test_support::fixtures::{cluster, key};
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tombolo_clusterset::open_call::Closure;
+use tombolo_clusterset::operations::open_call::Closure;
 use tombolo_daemon::connection_limit::{ConnectionLimit, ConnectionSlot, LimitError};
 use tombolo_daemon::relay::{Event, Party};
 use tombolo_daemon::seam::net::Stream;

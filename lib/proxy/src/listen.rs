@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tombolo_clusterset::places::Target;
+use tombolo_clusterset::model::places::Target;
 use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream};
 
 pub use self::listeners::{ListenerStatus, Listeners, REBIND_AFTER, Statuses};

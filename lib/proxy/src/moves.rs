@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move, MovedCalls};
+use tombolo_clusterset::balance::moves::{Cause, MOVES_MAX, Move, MovedCalls};
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_wire::convert::moves_report;
 use tombolo_wire::local::AgentConnection;

@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
-use tombolo_clusterset::endpoint::Protocol as Transport;
-use tombolo_clusterset::places::Target;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::app_protocol::{AppProtocol, app_protocol};
+use tombolo_clusterset::model::endpoint::Protocol as Transport;
+use tombolo_clusterset::model::places::Target;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::net::Stream;

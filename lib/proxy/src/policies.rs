@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use imbl::ordmap::DiffItem;
 use parking_lot::Mutex;
-use tombolo_clusterset::snapshot::{PolicyObject, SharedMap};
+use tombolo_clusterset::model::snapshot::{PolicyObject, SharedMap};
 use tombolo_clusterset::{Namespace, Snapshot};
 use tombolo_traffic::mtls::{self, MtlsMode};
 use tombolo_traffic::telemetry::Telemetry;

@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
-use tombolo_clusterset::pods::PodTable;
+use tombolo_clusterset::model::pods::PodTable;
 use tombolo_clusterset::{ClusterId, Link, Locality};
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::{Seams, Shutdown};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::reachability::{BothLost, best_path};
+use tombolo_clusterset::peers::reachability::{BothLost, best_path};
 use tombolo_clusterset::{ClusterId, Link, Snapshot};
 use tombolo_wire::local::LinkTable;
 
@@ -67,7 +67,7 @@ impl CombinedLinks {
 #[allow(clippy::disallowed_methods, reason = "a test starts at any instant")]
 mod tests {
     use LinkState::{Down, Suspect, Unknown, Up};
-    use tombolo_clusterset::reachability::WITHDRAW_GRACE;
+    use tombolo_clusterset::peers::reachability::WITHDRAW_GRACE;
     use tombolo_clusterset::{Lease, LinkState};
     use tombolo_wire::convert::LinkReport;
 

@@ -12,8 +12,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::edges::Security;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::mesh::edges::Security;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_daemon::metrics::AddMetric;
 use tombolo_proxy::Callee;
 use tombolo_proxy::telemetry::{
@@ -321,7 +321,7 @@ impl telemetry::Metrics for Metrics {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::snapshot::Scope;
+    use tombolo_clusterset::model::snapshot::Scope;
     use tombolo_proxy::PortId;
     use tombolo_proxy::telemetry::{Direction, Metrics as _};
 

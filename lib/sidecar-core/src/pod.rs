@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use data_encoding::BASE64;
+use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::mesh::{PROBES_VARIABLE, SETTINGS_VARIABLE, SIDECAR_ADMIN_PORT, TCP_PROBE_PATH};
-use tombolo_clusterset::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::{NameError, Namespace};
 use tombolo_trust::{CertificateDer, ServiceAccount, SpiffeError, TrustDomain};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use tombolo_clusterset::endpoint::Readiness;
 use tombolo_clusterset::mesh::GATEWAY_PORT;
+use tombolo_clusterset::model::endpoint::Readiness;
 use tombolo_clusterset::{ClusterId, LinkState, ServiceKey, Snapshot};
 use tombolo_pool::links::Target;
 use tombolo_wire::local::LinkTable;

@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::mesh::egress::EgressProtocol;
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
 
 pub use self::attention::{Attention, Names};

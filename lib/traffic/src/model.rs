@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::Scope;
 
 pub use self::settings::{
     Balancing, Budget, Credential, Ejection, HashOn, HostKeys, HostTrust, Limits, RateKey, RateLimit,

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use rand::Rng;
-use tombolo_clusterset::call_result::CallEnd;
+use tombolo_clusterset::model::call_result::CallEnd;
 
 use crate::model::{Retry, RetryOn};
 

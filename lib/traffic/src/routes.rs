@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::Scope;
 
 use crate::callers::Callers;
 use crate::model::Rule;

@@ -9,7 +9,7 @@ mod tls;
 use std::time::SystemTime;
 
 use rustls_pki_types::{CertificateDer, UnixTime};
-use tombolo_clusterset::foreign::{ForeignBundles, ForeignDomain, ForeignId, ForeignNameError};
+use tombolo_clusterset::model::foreign::{ForeignBundles, ForeignDomain, ForeignId, ForeignNameError};
 use webpki::{EndEntityCert, KeyUsage};
 
 pub use self::bundle::{Bundle, BundleError};

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::pods::PodAccount;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::pods::PodAccount;
 use tombolo_clusterset::{ClusterId, Label, ServiceKey};
 use tombolo_trust::{Role, SpiffeId, Subject};
 use tombolo_wire::{convert, v1};

@@ -40,7 +40,7 @@ pub use sidecars::{Sidecar, Sidecars, sends_traffic};
 pub use snapshot_file::SnapshotFile;
 pub use snapshots::{SNAPSHOT_MESSAGE_MAX, SnapshotFeed, snapshot_changes, snapshot_events, snapshot_stream};
 pub use stored::{decode_snapshot, encode_snapshot};
-pub use tombolo_clusterset::snapshot::Interest;
+pub use tombolo_clusterset::model::snapshot::Interest;
 pub use tombolo_trust::Role;
 pub use uds::{connect_uds, incoming_uds};
 

@@ -1,11 +1,11 @@
 //! Reads what a node agent must know about a pod.
 
 use serde_json::Value;
+use tombolo_clusterset::mesh::node_mode::{NodePod, STATUS_ANNOTATION};
 use tombolo_clusterset::mesh::{
     EXCLUDE_INBOUND_PORTS, EXCLUDE_OUTBOUND_PORTS, EXCLUDE_OUTBOUND_RANGES, INBOUND_PORT, MESH_LABEL,
     OUTBOUND_PORT, SIDECAR_ADMIN_PORT, SIDECAR_LABEL, SIDECAR_UID,
 };
-use tombolo_clusterset::node_mode::{NodePod, STATUS_ANNOTATION};
 
 use crate::parts::{RULES, SIDECAR};
 use crate::pod::{containers, elements, probes};

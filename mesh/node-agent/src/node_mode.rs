@@ -35,7 +35,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tombolo_capture::KernelSupport;
-use tombolo_clusterset::node_mode::NodePods;
+use tombolo_clusterset::mesh::node_mode::NodePods;
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::{Seams, Shutdown};

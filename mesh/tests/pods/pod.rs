@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
-use tombolo_clusterset::sidecar_settings::SidecarSettings;
+use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::{Namespace, Snapshot};
 use tombolo_daemon::seam::net::{FaultyNetwork, TestAddresses};
 use tombolo_daemon::{Seams, Shutdown};

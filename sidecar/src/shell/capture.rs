@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::places::{ListenAddress, Target};
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::places::{ListenAddress, Target};
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_proxy::outbound::Destination;
 use tombolo_proxy::upstream::OwnConnections;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
 use tombolo_clusterset::{ServicePort, ServiceSpec, ServiceType};
 
 /// A service with a clusterset IP and one TCP port, named `http`.

@@ -8,7 +8,8 @@ use std::time::Instant;
 use anyhow::Result;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
-use tombolo_clusterset::reachability::{BothLost, Lease, Link, LinkState, Verdict, verdict};
+use tombolo_clusterset::model::lease::Lease;
+use tombolo_clusterset::peers::reachability::{BothLost, Link, LinkState, Verdict, verdict};
 use tombolo_clusterset::{ClusterId, LossPolicy, Snapshot};
 use tombolo_daemon::Seams;
 use tombolo_lab::wide_area::Node;
@@ -191,7 +192,7 @@ fn states(links: &LinkTable) -> BTreeMap<ClusterId, LinkState> {
 mod tests {
     use std::time::Duration;
 
-    use tombolo_clusterset::reachability::WITHDRAW_GRACE;
+    use tombolo_clusterset::peers::reachability::WITHDRAW_GRACE;
 
     use super::*;
 

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::LossPolicy;
-use tombolo_clusterset::reachability::Verdict;
+use tombolo_clusterset::peers::reachability::Verdict;
 
 use crate::clock::{ms, percentile};
 use crate::cluster_observer::{Change, StateChange};

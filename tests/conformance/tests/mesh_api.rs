@@ -3,8 +3,8 @@
 //! Needs root, and `TOMBOLO_BIN`, the Tombolo binary.
 
 use tombolo_bed::{ClusterSpec, Installation, ProxyMode, Testbed, tombolo_image};
+use tombolo_clusterset::mesh::node_mode::NODE;
 use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL};
-use tombolo_clusterset::node_mode::NODE;
 use tombolo_conformance::GatewayApiSuite;
 use tombolo_test_support::{binary, repository};
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use tombolo_clusterset::call_result::{CallEnd, CallResult};
+use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 
 use self::proxy::Proxy;
 use self::view::View;

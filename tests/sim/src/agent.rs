@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
-use tombolo_clusterset::capacity::Capacity;
+use tombolo_clusterset::model::capacity::Capacity;
 use tombolo_clusterset::{ClusterId, Drill, Export, Label, Locality, ServiceKey, Snapshot};
 use tombolo_discovery::cache;
 use tombolo_discovery::drill_start::{DrillStart, DrillStartTracker};

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
 use tombolo_clusterset::{
     Endpoint, EndpointSlice, Label, LossPolicy, Readiness, ServiceKey, ServicePort, SlicePort,
 };

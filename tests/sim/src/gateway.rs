@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use tombolo_clusterset::dispatch::Dispatch;
+use tombolo_clusterset::balance::dispatch::Dispatch;
 use tombolo_clusterset::{
     ClusterId, Drill, LinkState, Locality, ServiceKey, Snapshot, VerdictTracker, Verdicts,
 };

@@ -11,8 +11,8 @@ use tombolo_broker::command::{
     Batch, BrokerAddresses, ClusterChange, Command, Description, Issued, Join, Reply, RootRecord,
 };
 use tombolo_broker::stored::{CommandResult, encode_batch};
-use tombolo_clusterset::drain::{Rules, Schedule};
-use tombolo_clusterset::share::Share;
+use tombolo_clusterset::model::share::Share;
+use tombolo_clusterset::operations::drain::{Rules, Schedule};
 use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind, Label, ServiceKey};
 use tombolo_trust::{Fingerprint, TokenId, TrustDomain};
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tombolo_clusterset::caller_reports::CallerReport;
-use tombolo_clusterset::drain::Drain;
-use tombolo_clusterset::evidence::StepTally;
-use tombolo_clusterset::gateway_health::judged_as;
+use tombolo_clusterset::operations::caller_reports::CallerReport;
+use tombolo_clusterset::operations::drain::Drain;
+use tombolo_clusterset::operations::evidence::StepTally;
+use tombolo_clusterset::operations::gateway_health::judged_as;
 use tombolo_wire::v1;
 use tombolo_wire::v1::drain_reports_server::DrainReports;
 use tonic::{Request, Response, Status};

@@ -1,6 +1,6 @@
 //! Drains that wait for pods.
 
-use tombolo_clusterset::capacity::{Capacity, Constraint};
+use tombolo_clusterset::model::capacity::{Capacity, Constraint};
 
 use super::*;
 

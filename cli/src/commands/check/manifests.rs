@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use serde_json::Value;
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::unserved::unserved;
+use tombolo_clusterset::model::unserved::unserved;
 use tombolo_discovery::manifest::{Manifests, PolicyManifest, ServiceKind};
 use tombolo_discovery::shell::directory::read_once;
 use tombolo_edge_rules::{Document, Gateway, gateways, strays};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use tombolo_clusterset::calls::CallCount;
+use tombolo_clusterset::mesh::calls::CallCount;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;

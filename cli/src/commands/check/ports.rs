@@ -1,7 +1,7 @@
 //! Checks that the exported headless Services of a Kubernetes cluster have all ports of their pods.
 
 use anyhow::Result;
-use tombolo_clusterset::extra_ports::EXTRA_PORTS_ANNOTATION;
+use tombolo_clusterset::model::extra_ports::EXTRA_PORTS_ANNOTATION;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::meshed::{Scope, review_ports};
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::time::sleep;
 use tombolo_clusterset::Lease;
-use tombolo_clusterset::drain::{ARRIVALS_WINDOW, SUCCESSOR_WAIT};
-use tombolo_clusterset::steering::{CLOSE_AFTER_MAX, spread};
+use tombolo_clusterset::model::steering::{CLOSE_AFTER_MAX, spread};
+use tombolo_clusterset::operations::drain::{ARRIVALS_WINDOW, SUCCESSOR_WAIT};
 use tombolo_daemon::seam::Seams;
 use tombolo_wire::v1;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tombolo_clusterset::drain::{Exporters, Requirement, Schedule, outlook};
-use tombolo_clusterset::endpoint::ready_pods;
-use tombolo_clusterset::pod_name::has_named_pods;
-use tombolo_clusterset::policy::ineffective_annotation;
+use tombolo_clusterset::model::endpoint::ready_pods;
+use tombolo_clusterset::model::pod_name::has_named_pods;
+use tombolo_clusterset::model::policy::ineffective_annotation;
+use tombolo_clusterset::operations::drain::{Exporters, Requirement, Schedule, outlook};
 use tombolo_clusterset::{ClusterId, ClusterView, Export, shortened_list};
 
 use super::DrainTarget;

@@ -1,10 +1,10 @@
 //! What the progress and the end of a drain look like. Pure.
 
 use serde::Serialize;
-use tombolo_clusterset::drain::{Drain, End, PUBLIC_WAIT_MAX, Rules, Wait};
-use tombolo_clusterset::evidence::Tally;
-use tombolo_clusterset::policy::follows_drains;
-use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::model::policy::follows_drains;
+use tombolo_clusterset::model::steering::ALL_PERCENT;
+use tombolo_clusterset::operations::drain::{Drain, End, PUBLIC_WAIT_MAX, Rules, Wait};
+use tombolo_clusterset::operations::evidence::Tally;
 use tombolo_clusterset::{ClusterId, shortened_list};
 
 use super::{DrainTarget, routes};

@@ -1,6 +1,6 @@
 //! Describes the failure of each kind of drill.
 
-use tombolo_clusterset::drill::HttpFault;
+use tombolo_clusterset::operations::drill::HttpFault;
 use tombolo_clusterset::{Drill, DrillKind};
 
 /// The effect on real traffic, for the confirmation prompt. Continues a sentence that starts with "This".

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hickory_proto::rr::{Name, RData, RecordType};
 use tokio::time::{MissedTickBehavior, interval, timeout};
-use tombolo_clusterset::drill::DnsSample;
-use tombolo_clusterset::merge::merge;
+use tombolo_clusterset::model::merge::merge;
+use tombolo_clusterset::operations::drill::DnsSample;
 use tombolo_clusterset::{Drill, ServiceType};
 
 use crate::operator::dns;

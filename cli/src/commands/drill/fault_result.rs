@@ -1,7 +1,7 @@
 //! What became of the HTTP requests that got faults.
 
 use serde::Serialize;
-use tombolo_clusterset::drill::HttpFault;
+use tombolo_clusterset::operations::drill::HttpFault;
 use tombolo_wire::v1;
 
 /// The fault, and what the sidecar that sent the drill's requests counted meanwhile. It also counts the requests of its workload.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tombolo_clusterset::Drill;
-use tombolo_clusterset::drill::Processes;
+use tombolo_clusterset::operations::drill::Processes;
 use tombolo_proxy::drill::plan::Schedule;
 use tombolo_wire::v1;
 

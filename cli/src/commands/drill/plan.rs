@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use tombolo_clusterset::drill::{Processes, Sample, SampleResult};
+use tombolo_clusterset::operations::drill::{Processes, Sample, SampleResult};
 use tombolo_clusterset::{ClusterId, Drill, Lease, LinkState, ServiceKey};
 use tombolo_wire::v1;
 
@@ -83,8 +83,8 @@ pub(super) fn samples(report: &v1::DrillReport) -> Vec<Sample> {
 #[cfg(test)]
 pub(super) mod tests {
     use tombolo_clusterset::DrillKind;
-    use tombolo_clusterset::drill::HttpFault;
-    use tombolo_clusterset::share::Share;
+    use tombolo_clusterset::model::share::Share;
+    use tombolo_clusterset::operations::drill::HttpFault;
 
     use super::*;
     use crate::commands::get::fixtures;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use tombolo_clusterset::drill::{DrillCalls, FAILOVER_TIME};
+use tombolo_clusterset::operations::drill::{DrillCalls, FAILOVER_TIME};
 use tombolo_clusterset::{ClusterId, Drill, Lease, shortened_list};
 
 use crate::commands::counts::{BLINDNESS, Counts, evidence};
@@ -157,7 +157,8 @@ impl RealCalls {
 #[cfg(test)]
 pub(super) mod tests {
     use tombolo_clusterset::DrillKind;
-    use tombolo_clusterset::evidence::{CallClass, Count, CountedCall};
+    use tombolo_clusterset::model::call_result::CallClass;
+    use tombolo_clusterset::operations::evidence::{Count, CountedCall};
 
     use super::super::plan::tests::drill;
     use super::*;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tombolo_clusterset::drill::{
+use tombolo_clusterset::operations::drill::{
     BUCKET, DrillVerdict, Sample, SampleResult, judge, judge_http_fault, judge_real_calls,
 };
 use tombolo_clusterset::{Drill, DrillKind};
@@ -404,7 +404,7 @@ pub(super) mod tests {
 
     #[test]
     fn real_calls_can_fail_a_drill_whose_own_calls_succeed() {
-        use tombolo_clusterset::evidence::CallClass::{NotFound, Success};
+        use tombolo_clusterset::model::call_result::CallClass::{NotFound, Success};
 
         for (outcome, verdict, line) in [
             (

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
-use tombolo_clusterset::drain::{Exporters, Requirement, Wait};
-use tombolo_clusterset::drill::Cut;
-use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::model::steering::ALL_PERCENT;
+use tombolo_clusterset::operations::drain::{Exporters, Requirement, Wait};
+use tombolo_clusterset::operations::drill::Cut;
 use tombolo_clusterset::{Drill, shortened_list};
 
 use crate::operator::view::from_brokers;

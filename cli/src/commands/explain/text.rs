@@ -1,6 +1,6 @@
 //! The explanation as text.
 
-use tombolo_clusterset::moves::is_warning_about;
+use tombolo_clusterset::balance::moves::is_warning_about;
 
 use super::{Exporter, Finding, Merge, Port, ServiceExplanation};
 use crate::output::{Tone, format_duration, paint};

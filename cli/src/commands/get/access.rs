@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use serde::Serialize;
-use tombolo_clusterset::calls::{Call, CallCount};
+use tombolo_clusterset::mesh::calls::{Call, CallCount};
 use tombolo_install::shell::owners::Owners;
 
 use super::text_or_dash;
@@ -134,7 +134,7 @@ fn as_table(items: &[AccessItem]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::calls::Count;
+    use tombolo_clusterset::mesh::calls::Count;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::Serialize;
-use tombolo_clusterset::steering::{ALL_PERCENT, ClusterLabels, Cost, DEFAULT_WEIGHT};
+use tombolo_clusterset::model::steering::{ALL_PERCENT, ClusterLabels, Cost, DEFAULT_WEIGHT};
 use tombolo_clusterset::{ClusterId, ClusterView, Lease};
 
 use super::text_or_dash;

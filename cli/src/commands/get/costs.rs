@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use futures_util::future::join_all;
 use serde::Serialize;
-use tombolo_clusterset::edges::{Edge, Traffic};
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
+use tombolo_clusterset::mesh::edges::{Edge, Traffic};
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::usage::{self, Containers, Usage};
@@ -320,7 +320,7 @@ fn size(bytes: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::edges::Security;
+    use tombolo_clusterset::mesh::edges::Security;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result};
 use serde::Serialize;
-use tombolo_clusterset::calls::CallsAnswer;
-use tombolo_clusterset::egress::{EgressCalls, EgressCount, EgressDecision, OTHER_HOSTS};
+use tombolo_clusterset::mesh::calls::CallsAnswer;
+use tombolo_clusterset::mesh::egress::{EgressCalls, EgressCount, EgressDecision, OTHER_HOSTS};
 use tombolo_traffic_tools::proposal::{Proposal, propose};
 
 use super::text_or_dash;

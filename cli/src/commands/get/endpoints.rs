@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Serialize;
-use tombolo_clusterset::reachability::verdict;
-use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::model::steering::ALL_PERCENT;
+use tombolo_clusterset::peers::reachability::verdict;
 use tombolo_clusterset::{ClusterId, ExportRecord, Readiness, ServiceKey, ServicePort};
 
 use super::text_or_dash;

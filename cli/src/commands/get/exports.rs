@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tombolo_clusterset::conditions::{ExportValidity, Publication, of_export};
-use tombolo_clusterset::merge::{MergeResult, merge};
+use tombolo_clusterset::model::conditions::{ExportValidity, Publication, of_export};
+use tombolo_clusterset::model::merge::{MergeResult, merge};
 use tombolo_clusterset::{ClusterId, ExportRecord, ServiceKey};
 
 use super::imports::conditions;

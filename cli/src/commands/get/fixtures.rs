@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
 use tombolo_clusterset::{
     ClusterId, ClusterView, Endpoint, EndpointSlice, Export, ExportRecord, Import, ImportedCluster, Label,
     Lease, LinkState, Locality, LossPolicy, Readiness, ServiceKey, ServicePort, ServiceSpec, ServiceType,

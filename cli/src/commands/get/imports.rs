@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::conditions::{ImportState, of_import};
+use tombolo_clusterset::model::conditions::{ImportState, of_import};
 use tombolo_wire::v1;
 
 use super::{ConditionItem, PortItem, condition_cell, families, messages, text_or_dash, with_notes};

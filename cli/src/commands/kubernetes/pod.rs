@@ -4,8 +4,8 @@ mod knowledge;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
-use tombolo_clusterset::confirmation::LAG_AFTER;
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
+use tombolo_clusterset::mesh::confirmation::LAG_AFTER;
 use tombolo_install::meshed::MeshedPod;
 use tombolo_install::meshed::explain::PodExplanation;
 use tombolo_install::meshed::modes::{Mtls, PortMode};

@@ -7,7 +7,7 @@ use anyhow::{Result, anyhow, bail};
 use futures_util::future::try_join_all;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
-use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::model::steering::ALL_PERCENT;
 use tombolo_clusterset::{LinkState, Namespace};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::verify::{Site, Verification};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
-use tombolo_clusterset::drain::{Drain, End};
+use tombolo_clusterset::operations::drain::{Drain, End};
 
 use crate::commands::remainder::{Question, Remainder};
 use crate::operator::BrokerRecords;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tombolo_clusterset::capacity::Constraint;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
-use tombolo_clusterset::policy::{
+use tombolo_clusterset::model::capacity::Constraint;
+use tombolo_clusterset::model::policy::{
     END_TO_END_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED, ineffective_annotation, requires_end_to_end,
 };
 use tombolo_clusterset::{Export, ServiceKey, shortened_list};

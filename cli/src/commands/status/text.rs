@@ -1,7 +1,7 @@
 //! The status as text.
 
+use tombolo_clusterset::model::steering::ALL_PERCENT;
 use tombolo_clusterset::shortened_list;
-use tombolo_clusterset::steering::ALL_PERCENT;
 
 use super::drains::DrainedItem;
 use super::{ClusterStatus, Status};

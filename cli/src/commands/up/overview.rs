@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::join_all;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::reachability::LinkState;
+use tombolo_clusterset::peers::reachability::LinkState;
 
 use crate::commands::get::{Clusters, Exports, Imports};
 use crate::operator::BrokerRecords;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde_json::Value;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{EndpointSlice, ServiceKey, ServiceName, ServicePort};
 use tombolo_traffic::{Kind, ObjectName};
 use tombolo_traffic_api::{Object, Policies};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::mesh::{SIDECAR_ADMIN_PORT, contains_port};
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{EndpointSlice, Namespace, ServiceKey, SlicePort};
 use tombolo_traffic::mtls::{MtlsMode, Workload};
 use tombolo_traffic_api::{Object, Policies};

@@ -1,6 +1,6 @@
 //! The state of a pod whose proxy the node agent runs.
 
-use tombolo_clusterset::node_mode::ProxyStatus;
+use tombolo_clusterset::mesh::node_mode::ProxyStatus;
 
 use super::State;
 use super::pod::NodeFacts;

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use tombolo_clusterset::Namespace;
+use tombolo_clusterset::mesh::node_mode::{ProxyStatus, STATUS_ANNOTATION};
 use tombolo_clusterset::mesh::{
     EXCLUDE_INBOUND_PORTS, EXCLUDE_OUTBOUND_PORTS, EXCLUDE_OUTBOUND_RANGES, PodSetting, SIDECAR_LABEL,
 };
-use tombolo_clusterset::node_mode::{ProxyStatus, STATUS_ANNOTATION};
 use tombolo_injection::parts::RULES;
 
 use super::http_probe::{self, HttpProbe};

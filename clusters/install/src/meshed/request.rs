@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use tombolo_clusterset::mesh::node_mode::NODE;
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
-use tombolo_clusterset::node_mode::NODE;
 
 use super::Mesh;
 use super::pod::PodFacts;

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding, RoleRef, Subject};
-use tombolo_clusterset::node_mode::OBJECT_NAME;
+use tombolo_clusterset::mesh::node_mode::OBJECT_NAME;
 use tombolo_kubernetes::api::well_known::EDGE_CONTROLLER;
 
 use super::{NAME, Object, meta};

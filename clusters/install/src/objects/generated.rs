@@ -4,7 +4,7 @@ use data_encoding::BASE64;
 use serde_saphyr::ser::Error;
 use serde_saphyr::to_string;
 use tombolo_clusterset::mesh::DISABLED;
-use tombolo_clusterset::node_mode::NODE;
+use tombolo_clusterset::mesh::node_mode::NODE;
 use tombolo_injection::Sidecar;
 
 use super::sidecars::{FIRST_MINOR_WITH_POLICY, Injection, mutating, node_mode, validating, webhook};

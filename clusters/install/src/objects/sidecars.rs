@@ -17,11 +17,11 @@ mod tcp_probes;
 pub(super) mod webhook;
 
 use serde_json::{Value, json};
+use tombolo_clusterset::mesh::node_mode::NODE;
 use tombolo_clusterset::mesh::{
     CPU_ANNOTATION, CPU_LIMIT_ANNOTATION, DISABLED, ENABLED, MEMORY_ANNOTATION, MEMORY_LIMIT_ANNOTATION,
     MESH_LABEL, SETTINGS_CONFIG_MAP, SETTINGS_KEY, SETTINGS_VARIABLE, SIDECAR_LABEL,
 };
-use tombolo_clusterset::node_mode::NODE;
 use tombolo_injection::Sidecar;
 use tombolo_injection::parts::SIDECAR;
 use tombolo_injection::parts::{Addition, PodValues, RULES, VOLUMES, label_path, parents, parts};

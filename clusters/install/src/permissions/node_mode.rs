@@ -1,6 +1,6 @@
 //! The permissions that only node mode needs.
 
-use tombolo_clusterset::node_mode::{NODE_AGENT_ACCOUNT, OBJECT_NAME};
+use tombolo_clusterset::mesh::node_mode::{NODE_AGENT_ACCOUNT, OBJECT_NAME};
 
 use super::{ALL_VERBS, Permission, Scope};
 

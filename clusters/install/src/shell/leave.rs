@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::{ClusterId, Label};
-use tombolo_kubernetes::api::{ServiceExport, ServiceImport};
+use tombolo_kubernetes::api::ServiceExport;
 
 use super::cluster::Cluster;
 use super::error::{Error, is_absent, watch_failed};

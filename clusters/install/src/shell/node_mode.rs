@@ -9,7 +9,7 @@ use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use serde_json::json;
 use tokio::time::sleep;
-use tombolo_clusterset::node_mode::{
+use tombolo_clusterset::mesh::node_mode::{
     OBJECT_NAME, ProxyStatus, RELEASE_ANNOTATION, STATUS_ANNOTATION, node_agent_namespace,
 };
 use tombolo_clusterset::shortened_list;

@@ -1,7 +1,7 @@
 //! Tombolo's own PriorityClasses. Accounts of releases before 0.5 may not write them, and must still be able to
 //! upgrade and to leave.
 
-use tombolo_clusterset::node_mode::OBJECT_NAME;
+use tombolo_clusterset::mesh::node_mode::OBJECT_NAME;
 
 use super::cluster::Cluster;
 use super::error::{Error, is_forbidden};

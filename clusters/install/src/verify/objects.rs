@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Namespace, Pod, PodDNSConfig, Probe, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
+use tombolo_clusterset::mesh::node_mode::NODE;
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
-use tombolo_clusterset::node_mode::NODE;
 
 use super::trials::{Check, Trial};
 use super::{Member, PORT, READY_PORT};

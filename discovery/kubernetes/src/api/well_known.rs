@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::BASE32_DNSSEC;
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 /// Field manager for server-side apply, and reporting controller of Events.

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::runtime::watcher::Event;
+use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::mesh::{SETTINGS_CONFIG_MAP, SETTINGS_KEY};
-use tombolo_clusterset::sidecar_settings::SidecarSettings;
 
 use super::entries::{self, CachedPod, CachedProperty};
 use super::store::ObjectId;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::Pod;
 use kube::core::PartialObjectMeta;
 use kube::runtime::watcher::Event;
-use tombolo_clusterset::confirmation::{Confirmation, LAG_AFTER, is_supported_by};
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
-use tombolo_clusterset::node_mode::RETIRED_SUFFIX;
+use tombolo_clusterset::mesh::confirmation::{Confirmation, LAG_AFTER, is_supported_by};
+use tombolo_clusterset::mesh::node_mode::RETIRED_SUFFIX;
 
 use super::pod_labels::has_lost_its_proxy;
 use super::store::{ObjectId, Store};

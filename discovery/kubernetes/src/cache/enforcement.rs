@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tombolo_clusterset::confirmation::{ROOT_NAMESPACE, fingerprint};
+use tombolo_clusterset::mesh::confirmation::{ROOT_NAMESPACE, fingerprint};
 use tombolo_clusterset::{ServiceKey, ServiceName};
 use tombolo_traffic::Kind;
 use tombolo_traffic_api::Object;

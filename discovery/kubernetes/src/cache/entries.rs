@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::discovery::v1::EndpointSlice as ApiSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition as ApiCondition;
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_discovery::manifest::{ExportManifest, ServiceManifest, SliceManifest};
 
 use crate::api::well_known::{EDGE_LABEL, LEAVING, MANAGED_BY, NODE_REGION, NODE_ZONE, TOMBOLO};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
-use tombolo_clusterset::snapshot::GATEWAYS_MAX;
+use tombolo_clusterset::model::snapshot::GATEWAYS_MAX;
 use tombolo_discovery::platform::OwnGateways;
 
 use super::Cache;

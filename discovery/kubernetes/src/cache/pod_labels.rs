@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::core::PartialObjectMeta;
 use kube::runtime::watcher::Event;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::endpoint::share_labels;
+use tombolo_clusterset::mesh::node_mode::STATUS_ANNOTATION;
 use tombolo_clusterset::mesh::{DISABLED, MESH_LABEL, SIDECAR_LABEL};
-use tombolo_clusterset::node_mode::STATUS_ANNOTATION;
-use tombolo_clusterset::policy::subset_labels;
+use tombolo_clusterset::model::endpoint::share_labels;
+use tombolo_clusterset::model::policy::subset_labels;
 use tombolo_discovery::manifest::SliceManifest;
 
 use super::entries::UserSlice;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::snapshot::GatewayPort;
 use tombolo_clusterset::{ClusterId, Locality, Namespace, Readiness, ServiceKey, ServicePort};
 use tombolo_discovery::manifest::ServiceManifest;
 

@@ -1,7 +1,7 @@
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
-use tombolo_clusterset::snapshot::GATEWAYS_MAX;
+use tombolo_clusterset::model::snapshot::GATEWAYS_MAX;
 use tombolo_discovery::manifest::Change;
 use tombolo_traffic::Kind;
 

@@ -1,6 +1,6 @@
 //! The slices that let the name of a user's Service fail over to other clusters. The Service itself is never changed.
 
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{ClusterId, Import, Readiness, ServicePort};
 
 use super::port_names::PortNames;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 
 use crate::api::well_known::{derived_service, pod_slice};
 use crate::objects::{Consumer, OwnPort, OwnSlice};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition as ApiCondition;
-use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::name::LABEL_MAX;
+use tombolo_clusterset::model::endpoint::IpFamily;
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::name::LABEL_MAX;
 use tombolo_clusterset::{Import, Label, ServicePort, ServiceType};
 use tombolo_discovery::platform::ImportState;
 

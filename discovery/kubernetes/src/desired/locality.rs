@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::policy::kube_proxy_prefers_local;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::policy::kube_proxy_prefers_local;
 use tombolo_clusterset::{ClusterId, EndpointSlice, ImportedCluster, Readiness, ServiceType};
 use tombolo_discovery::platform::ImportState;
 

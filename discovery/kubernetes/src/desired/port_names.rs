@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tombolo_clusterset::ServicePort;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 
 /// The name of each port.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl PortNames {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::endpoint::Protocol::Tcp;
+    use tombolo_clusterset::model::endpoint::Protocol::Tcp;
 
     use super::*;
     use crate::fixtures::port;

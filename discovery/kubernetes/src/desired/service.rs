@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
 use tombolo_clusterset::{ClusterId, Import, ServiceKey, ServicePort, ServiceType, SlicePort};
 use tombolo_discovery::manifest::{DEFAULT_AFFINITY_SECONDS, DEFAULT_INTERNAL_TRAFFIC_POLICY};
 

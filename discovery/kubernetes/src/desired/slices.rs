@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::snapshot::GatewayPort;
 use tombolo_clusterset::{
     ClusterId, Endpoint, EndpointSlice, Import, ImportedCluster, Readiness, ServicePort, ServiceType,
     SlicePort, Snapshot, Verdict, Verdicts,

@@ -2,9 +2,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use tombolo_clusterset::endpoint::IpFamily::{V4, V6};
-use tombolo_clusterset::endpoint::Protocol::{Sctp, Tcp, Udp};
-use tombolo_clusterset::policy::LOCALITY_ANNOTATION;
+use tombolo_clusterset::model::endpoint::IpFamily::{V4, V6};
+use tombolo_clusterset::model::endpoint::Protocol::{Sctp, Tcp, Udp};
+use tombolo_clusterset::model::policy::LOCALITY_ANNOTATION;
 use tombolo_clusterset::{Import, Readiness, ServicePort, ServiceType, SlicePort, Snapshot, Verdicts};
 
 use super::locality::remote_is_fallback;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition as ApiCondition, ObjectMeta};
 use serde_json::{Value, json};
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_discovery::outages::Outages;
 use tombolo_discovery::short_names::Claims;

@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::pod_name::PodName;
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::pod_name::PodName;
+use tombolo_clusterset::model::snapshot::GatewayPort;
 use tombolo_clusterset::{ClusterId, ServiceKey, ServicePort};
 
 use crate::api::well_known::{

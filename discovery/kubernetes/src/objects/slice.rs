@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use tombolo_clusterset::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{ClusterId, Namespace, Readiness, ServiceKey, SlicePort};
 
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice as ApiSlice};
@@ -234,7 +234,7 @@ fn endpoint(observed: &ApiEndpoint) -> Option<OwnEndpoint> {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::endpoint::Protocol;
+    use tombolo_clusterset::model::endpoint::Protocol;
 
     use super::*;
 

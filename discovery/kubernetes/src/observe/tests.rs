@@ -1,10 +1,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use tombolo_clusterset::endpoint::IpFamily;
-use tombolo_clusterset::endpoint::Protocol::{Tcp, Udp};
-use tombolo_clusterset::export::{MAX_PORTS, SessionAffinity};
-use tombolo_clusterset::loss_policy::ON_LOSS_ANNOTATION;
+use tombolo_clusterset::model::endpoint::IpFamily;
+use tombolo_clusterset::model::endpoint::Protocol::{Tcp, Udp};
+use tombolo_clusterset::model::export::{MAX_PORTS, SessionAffinity};
+use tombolo_clusterset::model::loss_policy::ON_LOSS_ANNOTATION;
 use tombolo_clusterset::{Label, LossPolicy, Readiness};
 use tombolo_discovery::manifest::ServiceKind;
 

@@ -1,7 +1,7 @@
 //! The ServiceImport status and the ServiceExport conditions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition as ApiCondition;
-use tombolo_clusterset::conditions::{Condition, ConditionStatus, ConditionType};
+use tombolo_clusterset::model::conditions::{Condition, ConditionStatus, ConditionType};
 use tombolo_discovery::platform::ImportState;
 
 use super::{Action, PlanInput};
@@ -109,7 +109,7 @@ fn with_other_conditions(
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::conditions::{ExportValidity, Publication, of_export};
+    use tombolo_clusterset::model::conditions::{ExportValidity, Publication, of_export};
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::snapshot::GatewayPort;
 use tombolo_discovery::platform::AssignmentProblem;
 
 use super::PlanInput;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
 use tombolo_discovery::detour::Detour;
 use tombolo_discovery::platform::ImportState;
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::endpoint::Protocol::Tcp;
+use tombolo_clusterset::model::endpoint::Protocol::Tcp;
 use tombolo_clusterset::{Import, Snapshot};
 
 use super::*;
@@ -60,7 +60,7 @@ impl Replica {
             now: jiff::Timestamp::UNIX_EPOCH,
             failover: self.fails_over.then_some(FailoverService {
                 ports: &ports,
-                families: &[tombolo_clusterset::endpoint::IpFamily::V4],
+                families: &[tombolo_clusterset::model::endpoint::IpFamily::V4],
                 has_ready_endpoint: false,
             }),
         };

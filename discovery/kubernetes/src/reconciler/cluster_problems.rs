@@ -1,6 +1,6 @@
 //! Problems of the whole cluster, for operators.
 
-use tombolo_clusterset::policy::{FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET};
+use tombolo_clusterset::model::policy::{FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET};
 use tombolo_clusterset::{ServiceKey, shortened_list};
 use tombolo_discovery::platform::ClusterProblem;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::confirmation::Confirmation;
+use tombolo_clusterset::mesh::confirmation::Confirmation;
 use tombolo_clusterset::{ServiceKey, ServicePort};
 use tombolo_traffic::{Kind, ObjectName};
 use tombolo_traffic_api::{Finding, Object};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::places::BoundPlaces;
-use tombolo_clusterset::snapshot::GatewayPort;
+use tombolo_clusterset::model::places::BoundPlaces;
+use tombolo_clusterset::model::snapshot::GatewayPort;
 
 use crate::desired::ServedPorts;
 
@@ -86,7 +86,7 @@ mod tests {
 
     fn web_port(tracker: &PortTracker) -> Option<u16> {
         let port = GatewayPort {
-            protocol: tombolo_clusterset::endpoint::Protocol::Tcp,
+            protocol: tombolo_clusterset::model::endpoint::Protocol::Tcp,
             port: 80,
             endpoint: None,
         };

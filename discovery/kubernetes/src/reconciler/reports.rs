@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use tombolo_clusterset::conditions::ConditionStatus;
-use tombolo_clusterset::conditions::ConditionType;
+use tombolo_clusterset::model::conditions::ConditionStatus;
+use tombolo_clusterset::model::conditions::ConditionType;
 use tombolo_clusterset::{Locality, ServiceKey};
 use tombolo_discovery::platform::{
     AssignedAddresses, AssignmentProblem, ImportState, OwnGateways, PlatformEvent,

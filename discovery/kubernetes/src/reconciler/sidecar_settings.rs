@@ -1,7 +1,7 @@
 //! The settings that new sidecars need.
 
 use tombolo_clusterset::mesh::MESH_SERVICE;
-use tombolo_clusterset::sidecar_settings::SidecarSettings;
+use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::{ServiceKey, ServiceName};
 
 use super::Reconciler;

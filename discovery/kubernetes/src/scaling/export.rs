@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::capacity::Constraint;
-use tombolo_clusterset::scaling::{Floor, Memory, Request, ScaledService, Situation, Target, Write};
+use tombolo_clusterset::model::capacity::Constraint;
+use tombolo_clusterset::operations::scaling::{
+    Floor, Memory, Request, ScaledService, Situation, Target, Write,
+};
 
 use super::managers::Manager;
 use super::problem::Problem;
@@ -315,7 +317,7 @@ impl ScaledExport {
 mod tests {
     use k8s_openapi::api::autoscaling::v1::Scale;
     use serde_json::json;
-    use tombolo_clusterset::scaling::Losses;
+    use tombolo_clusterset::operations::scaling::Losses;
 
     use super::*;
 

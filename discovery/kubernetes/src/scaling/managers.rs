@@ -7,9 +7,9 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
 use serde_json::Value;
-use tombolo_clusterset::capacity::Deployer;
-use tombolo_clusterset::name::excerpt;
-use tombolo_clusterset::scaling::Workload;
+use tombolo_clusterset::model::capacity::Deployer;
+use tombolo_clusterset::model::name::excerpt;
+use tombolo_clusterset::operations::scaling::Workload;
 
 /// It differs from that of the agent's other writes, so that neither removes the other's conditions.
 pub(crate) const FIELD_MANAGER: &str = "tombolo-scaler";
@@ -123,7 +123,7 @@ fn is_server_side(entry: &ManagedFieldsEntry) -> bool {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use tombolo_clusterset::scaling::Autoscaler;
+    use tombolo_clusterset::operations::scaling::Autoscaler;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Why a workload is not scaled.
 
-use tombolo_clusterset::scaling::{RequestError, Target};
+use tombolo_clusterset::operations::scaling::{RequestError, Target};
 
 use crate::failure::Failure;
 

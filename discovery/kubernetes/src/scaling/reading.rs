@@ -6,7 +6,7 @@ use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
-use tombolo_clusterset::scaling::{Autoscaler, Target, Workload};
+use tombolo_clusterset::operations::scaling::{Autoscaler, Target, Workload};
 
 use super::managers::Manager;
 use super::problem::Problem;

@@ -8,8 +8,8 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
-use tombolo_clusterset::confirmation::{Confirmation, PATH};
 use tombolo_clusterset::mesh::MESH_ADMIN_PORT;
+use tombolo_clusterset::mesh::confirmation::{Confirmation, PATH};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::supervise::TaskError;
 

@@ -18,10 +18,10 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
-use tombolo_clusterset::name::excerpt;
-use tombolo_clusterset::node_mode::{
+use tombolo_clusterset::mesh::node_mode::{
     NodePod, NodePods, PodReport, ProxyStatus, STATUS_ANNOTATION, node_agent_namespace,
 };
+use tombolo_clusterset::model::name::excerpt;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_discovery::shell::platform::{NodeAgents, PodIdentity, PodTokens};

@@ -11,7 +11,7 @@ use kube::{Api, Client};
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tombolo_clusterset::pods::{POD_ADDRESSES_MAX, PodIndex, PodTable, STALE_PODS_MAX};
+use tombolo_clusterset::model::pods::{POD_ADDRESSES_MAX, PodIndex, PodTable, STALE_PODS_MAX};
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::seam::Seams;

@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tombolo_clusterset::Namespace;
+use tombolo_clusterset::mesh::node_mode::STATUS_ANNOTATION;
 use tombolo_clusterset::mesh::{EXCLUDE_INBOUND_PORTS, SETTINGS_CONFIG_MAP, SIDECAR_LABEL};
-use tombolo_clusterset::node_mode::STATUS_ANNOTATION;
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use serde_json::json;
 use tombolo_bed::Options;
+use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::mesh::{
     MESH_PORT, MESH_SERVICE, SETTINGS_CONFIG_MAP, SETTINGS_KEY, SIDECAR_LABEL, TOKEN_AUDIENCE,
 };
-use tombolo_clusterset::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::{Endpoint, ServiceKey};
 use tombolo_daemon::Seams;
 use tombolo_discovery::shell::platform::PodTokens;

@@ -1,6 +1,6 @@
 //! Imports whose addresses the platform assigns.
 
-use tombolo_clusterset::moves::Cause;
+use tombolo_clusterset::balance::moves::Cause;
 
 use super::*;
 use crate::detour::Detour;

@@ -1,6 +1,6 @@
 //! The names of remote pods, while their addresses change.
 
-use tombolo_clusterset::policy::SHORT_NAMES_ANNOTATION;
+use tombolo_clusterset::model::policy::SHORT_NAMES_ANNOTATION;
 
 use super::*;
 use crate::short_names::Claims;

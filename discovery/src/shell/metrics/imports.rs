@@ -8,7 +8,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use tokio::sync::watch;
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::endpoint::ready_pods;
+use tombolo_clusterset::model::endpoint::ready_pods;
 
 use super::gauge;
 

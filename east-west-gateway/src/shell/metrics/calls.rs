@@ -9,8 +9,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::call_result::CallEnd;
-use tombolo_clusterset::evidence::CallClass;
+use tombolo_clusterset::model::call_result::CallClass;
+use tombolo_clusterset::model::call_result::CallEnd;
 
 /// Most services with their own three series. They take about 1 MB of `/metrics`.
 const SERVICES_MAX: usize = 2_000;
@@ -51,7 +51,7 @@ impl Calls {
 
 impl Counts {
     fn add(&mut self, end: CallEnd) {
-        match end.outcome() {
+        match end.class() {
             CallClass::Failure => self.failed += 1,
             CallClass::Silence => self.abandoned += 1,
             _ => self.served += 1,

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::policy::{CHEAPEST, LOCALITY_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED};
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::policy::{CHEAPEST, LOCALITY_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED};
 use tombolo_clusterset::{
     Endpoint, EndpointSlice, Readiness, ServiceKey, ServicePort, ServiceSpec, ServiceType, SlicePort,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tombolo_clusterset::places::BoundPlaces;
+use tombolo_clusterset::model::places::BoundPlaces;
 use tombolo_clusterset::{LinkState, Snapshot};
 use tombolo_daemon::Shutdown;
 use tombolo_gateway::{Config, Error};

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use crate::call_result::CallEnd;
-use crate::name::ClusterId;
+use crate::model::call_result::CallEnd;
+use crate::model::name::ClusterId;
 
 /// An endpoint: its cluster, address and port.
 pub type Member = (ClusterId, IpAddr, u16);

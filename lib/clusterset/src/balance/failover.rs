@@ -1,7 +1,7 @@
 //! Moves calls from a cluster to another one that serves clearly more of them, and back. It needs no clock.
 //!
 //! A cluster's *success rate* is the share of its last calls that got a status below 400. Its *window* is a limit of open calls, as in
-//! TCP. A *planned* cluster gets calls from the [plan](crate::select), and a *standby* gets none.
+//! TCP. A *planned* cluster gets calls from the [plan](crate::balance::select), and a *standby* gets none.
 //!
 //! 1. A call goes to its planned cluster if it fits into the window there, else to another one where it fits, else it stays.
 //! 2. A planned cluster has no window until its success rate is clearly below another's. Then failures shrink its window, and
@@ -28,8 +28,8 @@ mod tests;
 use rand::Rng;
 
 use super::places::Place;
-use crate::call_result::{CallEnd, CallResult};
-use crate::name::ClusterId;
+use crate::model::call_result::{CallEnd, CallResult};
+use crate::model::name::ClusterId;
 
 /// A success rate is a moving average over so many calls.
 const MEMORY: f64 = 32.0;

@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 
 use rand::Rng;
 
-use crate::call_result::{CallEnd, CallResult};
-use crate::evidence::CallClass;
+use crate::model::call_result::{CallClass, CallEnd, CallResult};
 
 /// An estimate loses two thirds of its weight in this time. The largest difference is gone after three times
 /// as long.
@@ -104,7 +103,7 @@ impl Load {
         self.has_failed.store(has_failed, Ordering::Relaxed);
 
         // An endpoint that fails or refuses work is quick, but must not attract more.
-        let latency = match result.end.outcome() {
+        let latency = match result.end.class() {
             CallClass::Failure | CallClass::RateLimit => result.wait.max(FAILURE),
             _ => result.wait,
         };

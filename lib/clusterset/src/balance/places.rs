@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use crate::locality::Locality;
-use crate::name::ClusterId;
-use crate::policy::{adaptive_choice, is_local_first};
-use crate::select::{Located, Rank, Signals, Tier, nearest_first};
-use crate::snapshot::{Import, Snapshot};
-use crate::steering::ALL_PERCENT;
+use crate::balance::select::{Located, Rank, Signals, Tier, nearest_first};
+use crate::model::locality::Locality;
+use crate::model::name::ClusterId;
+use crate::model::policy::{adaptive_choice, is_local_first};
+use crate::model::snapshot::{Import, Snapshot};
+use crate::model::steering::ALL_PERCENT;
 
 /// A cluster that can take calls now.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::moves::{Cause, RecentCalls, Successes};
-use crate::name::ClusterId;
+use crate::balance::moves::{Cause, RecentCalls, Successes};
+use crate::model::name::ClusterId;
 
 /// Recent calls are those of the present period and the one before it.
 const PERIOD: Duration = Duration::from_secs(10);

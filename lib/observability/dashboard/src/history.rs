@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use tombolo_clusterset::edges::{Edge, Traffic};
+use tombolo_clusterset::mesh::edges::{Edge, Traffic};
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_observability::report::{Endpoints, LinkReport, Report, Split};
 
@@ -378,7 +378,7 @@ fn link_events(
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use tombolo_clusterset::edges::Security;
+    use tombolo_clusterset::mesh::edges::Security;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use tombolo_clusterset::edges::Edge;
+use tombolo_clusterset::mesh::edges::Edge;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_observability::report::{Endpoints, Split};
 

@@ -123,7 +123,7 @@ mod tests {
             duration_ms: 2.5,
             request_bytes: 1,
             response_bytes: 2,
-            security: tombolo_clusterset::edges::Security::Mtls,
+            security: tombolo_clusterset::mesh::edges::Security::Mtls,
             to: "west".parse().ok(),
             endpoint: "[fd00::7]:80".parse().ok(),
             version: text.into(),

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::link::Damping;
-use tombolo_clusterset::reachability::{BothLost, best_path};
+use tombolo_clusterset::peers::link::Damping;
+use tombolo_clusterset::peers::reachability::{BothLost, best_path};
 use tombolo_clusterset::{ClusterId, Lease, Link, LinkState};
 use tombolo_tunnel::Kind;
 use tombolo_tunnel::health::Fitness;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_daemon::Seams;
 use tombolo_tunnel::limits::{DIAL_TIMEOUT, HEAD_START};
 use tombolo_tunnel::{Transport, Tunnel};

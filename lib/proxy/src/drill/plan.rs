@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{Drill, Import, ServicePort};
 
 /// Largest encoded report that brokers accept, bytes.

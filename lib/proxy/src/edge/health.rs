@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tombolo_clusterset::gateway_health::{judged_as, wants_traffic};
+use tombolo_clusterset::operations::gateway_health::{judged_as, wants_traffic};
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_traffic::Request;
 

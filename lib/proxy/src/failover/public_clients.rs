@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::call_result::CallEnd;
+use tombolo_clusterset::model::call_result::CallEnd;
 
 /// Every failure counts once a cluster has served no other client for this time.
 const SILENCE_MIN: Duration = Duration::from_secs(5);

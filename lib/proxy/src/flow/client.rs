@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Flow, IncomingFlow};
 

@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tombolo_clusterset::open_call::Closure;
-use tombolo_clusterset::snapshot::{LocalExport, SharedMap};
+use tombolo_clusterset::model::snapshot::{LocalExport, SharedMap};
+use tombolo_clusterset::operations::open_call::Closure;
 use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_traffic::access::{Peer as Caller, Rules};
 use tombolo_traffic::mtls::Workload;

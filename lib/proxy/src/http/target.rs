@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::Rng;
-use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::mesh::edges::Security;
 use tombolo_traffic::Request;
 use tombolo_traffic::model::{Backend, Balancing, HashOn, Retry, Rule, ServicePolicy, Timeouts};
 use tombolo_traffic::request::parameter;
@@ -155,7 +155,7 @@ impl Target<'_> {
         };
         let of = |text: &[u8]| {
             let text = String::from_utf8_lossy(text);
-            tombolo_clusterset::affinity::client(IpAddr::from([127, 0, 0, 1]), &text)
+            tombolo_clusterset::balance::affinity::client(IpAddr::from([127, 0, 0, 1]), &text)
         };
 
         match on {

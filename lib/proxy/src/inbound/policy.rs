@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
-use tombolo_clusterset::endpoint::Readiness;
-use tombolo_clusterset::snapshot::{LocalExport, Scope, SharedMap};
+use tombolo_clusterset::model::app_protocol::{AppProtocol, app_protocol};
+use tombolo_clusterset::model::endpoint::Readiness;
+use tombolo_clusterset::model::snapshot::{LocalExport, Scope, SharedMap};
 use tombolo_clusterset::{Import, ServiceKey, Snapshot};
 use tombolo_traffic::access::Rules;
 use tombolo_traffic::mtls::{MtlsMode, Workload};

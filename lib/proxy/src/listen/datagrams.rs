@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tombolo_clusterset::places::Target;
+use tombolo_clusterset::model::places::Target;
 
 use super::Serve;
 use crate::flow::Client;

@@ -10,8 +10,8 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::places::{Action, ListenAddress, Target, reconcile};
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::places::{Action, ListenAddress, Target, reconcile};
 use tombolo_daemon::pktinfo;
 use tombolo_daemon::seam::net::ACCEPT_PAUSE;
 

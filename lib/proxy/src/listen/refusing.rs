@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tombolo_clusterset::places::Target;
+use tombolo_clusterset::model::places::Target;
 use tombolo_daemon::seam::net::Listener;
 
 use super::Serve;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::mesh::egress::EgressProtocol;
 use tombolo_traffic::Request;
 use tombolo_traffic::egress::{Call, Facts, Question, Way, way};
 use tombolo_traffic::request::host_of;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_observability::call::Protocol;
 use tombolo_observability::trace::{self, NOT_SAMPLED};
 use tombolo_traffic::server::Server;

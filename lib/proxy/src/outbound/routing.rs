@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_traffic::decide::Availability;
 use tombolo_traffic::egress::{Evidence, Listing, Way};
 use tombolo_traffic::model::{Action, Backend, BackendKind, HeaderChanges, Rewrite, Rule};

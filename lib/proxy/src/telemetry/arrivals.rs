@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::drain::{ARRIVALS_WINDOW, Arrival, Arrivals, Volume};
+use tombolo_clusterset::operations::drain::{ARRIVALS_WINDOW, Arrival, Arrivals, Volume};
 
 /// New calls within this time share a counter.
 const BUCKET: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ impl ArrivalCounts {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::drain::Reason;
+    use tombolo_clusterset::operations::drain::Reason;
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rand::Rng;
 use tokio::time::{sleep, timeout};
-use tombolo_clusterset::caller_reports::CallerReport;
-use tombolo_clusterset::steering::DrainStep;
+use tombolo_clusterset::model::steering::DrainStep;
+use tombolo_clusterset::operations::caller_reports::CallerReport;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_wire::local::AgentConnection;
 use tombolo_wire::v1;

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::call_result::{CallEnd, CallResult};
+use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 use tombolo_daemon::relay::{Event, Party};
 
 /// A client that only half-closes does so at once. A later end means that it has given up.

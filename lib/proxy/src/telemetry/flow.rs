@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::RwLockReadGuard;
-use tombolo_clusterset::call_result::{CallEnd, CallResult};
-use tombolo_clusterset::edges::Security;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::evidence::CallClass;
-use tombolo_clusterset::{ClusterId, ServiceKey, moves};
+use tombolo_clusterset::mesh::edges::Security;
+use tombolo_clusterset::model::call_result::CallClass;
+use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::{ClusterId, ServiceKey, balance::moves};
 use tombolo_daemon::relay::{Event, Party};
 use tombolo_observability::call::{self, Cause, Labels};
 use tombolo_observability::series::Connection;
@@ -313,7 +313,7 @@ impl<'t> FlowRecord<'t> {
 
         if let (Some(ticket), CallEnd::Abandoned) = (self.judged, result.end) {
             self.telemetry
-                .end_judged(ticket, |call| call.outcome = result.end.outcome());
+                .end_judged(ticket, |call| call.outcome = result.end.class());
         }
     }
 

@@ -7,10 +7,11 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::drill::DrillCalls;
-use tombolo_clusterset::drill::{FAILOVER_TIME, Phase};
-use tombolo_clusterset::evidence::{CALLER_NAME_MAX, CallClass, Count, CountedCall, Latency, StepTally};
-use tombolo_clusterset::steering::DrainStep;
+use tombolo_clusterset::model::call_result::CallClass;
+use tombolo_clusterset::model::steering::DrainStep;
+use tombolo_clusterset::operations::drill::DrillCalls;
+use tombolo_clusterset::operations::drill::{FAILOVER_TIME, Phase};
+use tombolo_clusterset::operations::evidence::{CALLER_NAME_MAX, Count, CountedCall, Latency, StepTally};
 use tombolo_clusterset::{ClusterId, Drill, ServiceKey};
 
 use super::successors::{self, Successors};

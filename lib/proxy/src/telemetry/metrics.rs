@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::call_result::CallEnd;
-use tombolo_clusterset::edges::Security;
+use tombolo_clusterset::mesh::edges::Security;
+use tombolo_clusterset::model::call_result::CallEnd;
 use tombolo_traffic::access::Denial;
 
 use super::end::{End, FlowError};

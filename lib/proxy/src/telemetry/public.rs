@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::drain::{Arrival, Arrivals, Reason, Volume};
+use tombolo_clusterset::operations::drain::{Arrival, Arrivals, Reason, Volume};
 
 use super::Telemetry;
 

@@ -7,11 +7,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::call_result::CallEnd;
-use tombolo_clusterset::drill::FaultedRequest;
-use tombolo_clusterset::edges::Security;
-use tombolo_clusterset::evidence::CallClass;
-use tombolo_clusterset::pods::PodAccount;
+use tombolo_clusterset::mesh::edges::Security;
+use tombolo_clusterset::model::call_result::CallClass;
+use tombolo_clusterset::model::call_result::CallEnd;
+use tombolo_clusterset::model::pods::PodAccount;
+use tombolo_clusterset::operations::drill::FaultedRequest;
 use tombolo_observability::call::{CLIENT_GONE, Cause, Details, Direction, Labels, Measurements, Protocol};
 use tombolo_observability::calls::InboundCall;
 use tombolo_observability::trace::{self, Span};
@@ -215,7 +215,7 @@ impl<'t> Record<'t> {
     }
 
     fn outcome(&self) -> CallClass {
-        self.end().outcome()
+        self.end().class()
     }
 
     fn end(&self) -> CallEnd {

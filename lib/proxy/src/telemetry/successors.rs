@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tombolo_clusterset::drain::{ARRIVALS_WINDOW, Arrival, Arrivals, Reason, SUCCESSOR_WAIT, Volume};
-use tombolo_clusterset::evidence::CallClass;
+use tombolo_clusterset::model::call_result::CallClass;
+use tombolo_clusterset::operations::drain::{
+    ARRIVALS_WINDOW, Arrival, Arrivals, Reason, SUCCESSOR_WAIT, Volume,
+};
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 /// A new call has no answer after this time.

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{StartHandshake, TlsConnector};
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::foreign::ForeignId;
+use tombolo_clusterset::model::foreign::ForeignId;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::WallClock;
 use tombolo_trust::foreign::Verifier;

@@ -3,7 +3,7 @@
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tombolo_clusterset::pods::PodAccount;
+use tombolo_clusterset::model::pods::PodAccount;
 use tombolo_trust::SpiffeId;
 use tombolo_tunnel::ClientPod;
 use tombolo_wire::{frame, v1};

@@ -5,14 +5,14 @@ mod localities;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use tombolo_clusterset::endpoint::Readiness;
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::local::{self, LocalRequest};
-use tombolo_clusterset::places::Target;
-use tombolo_clusterset::policy::{MTLS_ANNOTATION, MTLS_REQUIRED};
-use tombolo_clusterset::select::{self, Candidate, Plan, Rank, SHARE_ALL, Signals, Tier};
-use tombolo_clusterset::snapshot::endpoints_use_mtls;
-use tombolo_clusterset::snapshot::{LocalExport, Scope};
+use tombolo_clusterset::balance::local::{self, LocalRequest};
+use tombolo_clusterset::balance::select::{self, Candidate, Plan, Rank, SHARE_ALL, Signals, Tier};
+use tombolo_clusterset::model::endpoint::Readiness;
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::places::Target;
+use tombolo_clusterset::model::policy::{MTLS_ANNOTATION, MTLS_REQUIRED};
+use tombolo_clusterset::model::snapshot::endpoints_use_mtls;
+use tombolo_clusterset::model::snapshot::{LocalExport, Scope};
 use tombolo_clusterset::{ClusterId, Endpoint, Import, Locality, ServiceKey, ServicePort, Snapshot};
 pub use tombolo_traffic::locality::Map;
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tombolo_clusterset::pods::PodTable;
+use tombolo_clusterset::model::pods::PodTable;
 use tombolo_tunnel::ClientPod;
 
 /// How long a flow waits for the name of a new pod. The kubelet reports an address about a second after the
@@ -82,7 +82,7 @@ impl ClientPods {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::pods::PodAccount;
+    use tombolo_clusterset::model::pods::PodAccount;
 
     use super::*;
 

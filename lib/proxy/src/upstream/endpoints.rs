@@ -8,12 +8,12 @@ use std::time::Instant;
 
 use rand::Rng;
 use rand::seq::IteratorRandom;
+use tombolo_clusterset::balance::dispatch::PENDING_MAX;
 use tombolo_clusterset::balance::load::{Load, least_latency, two_random};
 use tombolo_clusterset::balance::places::{cluster_of, tier_in};
-use tombolo_clusterset::dispatch::PENDING_MAX;
-use tombolo_clusterset::edges::Security;
-use tombolo_clusterset::select::{Candidate, Draw, Located, Rank, Tier, draw, first_tier};
-use tombolo_clusterset::{ClusterId, affinity};
+use tombolo_clusterset::balance::select::{Candidate, Draw, Located, Rank, Tier, draw, first_tier};
+use tombolo_clusterset::mesh::edges::Security;
+use tombolo_clusterset::{ClusterId, balance::affinity};
 use tombolo_observability::workload::version;
 use tombolo_traffic::model::{Balancing, Subset, Warmup};
 

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::rustls::pki_types::ServerName;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, ServiceKey, ServiceName};
 use tombolo_daemon::seam::clock::Clock;
 use tombolo_traffic::egress::Address;

@@ -14,11 +14,11 @@ use tokio::sync::watch;
 use tombolo_clusterset::Snapshot;
 pub use tombolo_clusterset::balance::ejection::Member;
 use tombolo_clusterset::balance::ejection::{NewEjection, Outliers};
-use tombolo_clusterset::call_result::CallEnd;
-use tombolo_clusterset::endpoint::{Protocol, Readiness};
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::policy::{adaptive_annotation, balances_requests};
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::call_result::CallEnd;
+use tombolo_clusterset::model::endpoint::{Protocol, Readiness};
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::policy::{adaptive_annotation, balances_requests};
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_daemon::seam::clock::at;
 use tombolo_traffic::model::Ejection;
 

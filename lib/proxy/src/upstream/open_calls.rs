@@ -7,11 +7,11 @@ use std::time::Duration;
 use rand::Rng;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::drain::{Arrival, Reason};
-use tombolo_clusterset::open_call::{Closure, OpenCall, Standing};
-use tombolo_clusterset::pod_name::has_named_pods;
-use tombolo_clusterset::policy::close_remote_after;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::pod_name::has_named_pods;
+use tombolo_clusterset::model::policy::close_remote_after;
+use tombolo_clusterset::model::snapshot::Scope;
+use tombolo_clusterset::operations::drain::{Arrival, Reason};
+use tombolo_clusterset::operations::open_call::{Closure, OpenCall, Standing};
 use tombolo_daemon::seam::clock::at;
 use tombolo_wire::local::Need;
 

@@ -10,14 +10,14 @@ use std::sync::atomic::Ordering;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
-use tombolo_clusterset::app_protocol::is_http2;
+use tombolo_clusterset::balance::moves::{Move, MovedCalls};
 use tombolo_clusterset::balance::places::places;
-use tombolo_clusterset::moves::{Move, MovedCalls};
-use tombolo_clusterset::places::Target;
-use tombolo_clusterset::policy::{is_adaptive, requires_end_to_end};
-use tombolo_clusterset::reachability::WITHDRAW_GRACE;
-use tombolo_clusterset::select::{Plan, Signals, plan_in, rtt_grains, usually_ready};
-use tombolo_clusterset::snapshot::{LocalExport, Scope};
+use tombolo_clusterset::balance::select::{Plan, Signals, plan_in, rtt_grains, usually_ready};
+use tombolo_clusterset::model::app_protocol::is_http2;
+use tombolo_clusterset::model::places::Target;
+use tombolo_clusterset::model::policy::{is_adaptive, requires_end_to_end};
+use tombolo_clusterset::model::snapshot::{LocalExport, Scope};
+use tombolo_clusterset::peers::reachability::WITHDRAW_GRACE;
 use tombolo_clusterset::{ClusterId, Import, LinkState, Locality, ServiceKey, Snapshot};
 use tombolo_traffic::model::{Balancing, Ejection, HashOn};
 

@@ -14,10 +14,10 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
-use tombolo_clusterset::app_protocol::{AppProtocol, app_protocol};
-use tombolo_clusterset::extra_ports::is_extra_port;
-use tombolo_clusterset::places::Target;
-use tombolo_clusterset::snapshot::{Scope, Snapshot};
+use tombolo_clusterset::model::app_protocol::{AppProtocol, app_protocol};
+use tombolo_clusterset::model::extra_ports::is_extra_port;
+use tombolo_clusterset::model::places::Target;
+use tombolo_clusterset::model::snapshot::{Scope, Snapshot};
 
 use self::spares::Spares;
 use super::backends::Side;

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tombolo_clusterset::moves::{Cause, Move, MovedCalls};
-use tombolo_clusterset::policy::{close_remote_after, kube_proxy_prefers_local};
+use tombolo_clusterset::balance::moves::{Cause, Move, MovedCalls};
+use tombolo_clusterset::model::policy::{close_remote_after, kube_proxy_prefers_local};
 use tombolo_clusterset::{ServiceType, Snapshot};
 
 use super::{Placement, Upstream};

@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tombolo_clusterset::edges::Security;
-use tombolo_clusterset::foreign::ForeignId;
+use tombolo_clusterset::mesh::edges::Security;
+use tombolo_clusterset::model::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Label, Namespace};
 use tombolo_traffic::egress::Address;
 use tombolo_traffic::model::HostTrust;

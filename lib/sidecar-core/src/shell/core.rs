@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use rand::Rng;
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tombolo_clusterset::calls::CallsAnswer;
+use tombolo_clusterset::mesh::calls::CallsAnswer;
 use tombolo_clusterset::{LinkProfile, Namespace};
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::clock::unix_ms;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::snapshot::Interest;
+use tombolo_clusterset::model::snapshot::Interest;
 use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::at;
@@ -77,7 +77,7 @@ fn cuts(running: &RunningDrill, snapshot: &Snapshot, now: Instant) -> BTreeSet<C
 mod tests {
     use std::time::Duration;
 
-    use tombolo_clusterset::drill::{Drill, DrillId, DrillKind};
+    use tombolo_clusterset::operations::drill::{Drill, DrillId, DrillKind};
 
     use super::*;
     use tombolo_test_support::fixtures::{self, cluster, key};

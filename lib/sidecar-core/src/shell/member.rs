@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
-use tombolo_clusterset::snapshot::Interest;
+use tombolo_clusterset::model::snapshot::Interest;
 use tombolo_clusterset::{LinkProfile, Locality};
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::supervise::infallible;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tombolo_clusterset::calls::CallCount;
-use tombolo_clusterset::edges::{Edge, Edges, Traffic};
-use tombolo_clusterset::egress::EgressCount;
+use tombolo_clusterset::mesh::calls::CallCount;
+use tombolo_clusterset::mesh::edges::{Edge, Edges, Traffic};
+use tombolo_clusterset::mesh::egress::EgressCount;
 use tombolo_daemon::Seams;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_observability::Observer;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tombolo_clusterset::snapshot::PolicyObject;
+use tombolo_clusterset::model::snapshot::PolicyObject;
 use tombolo_traffic::egress::GatewayName;
 use tombolo_traffic::token::fetched::KeySets;
 

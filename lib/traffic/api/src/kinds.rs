@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_traffic::callers::Callers;
 use tombolo_traffic::external::Externals;
 use tombolo_traffic::hosts::Host;

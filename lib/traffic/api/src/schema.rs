@@ -286,7 +286,7 @@ fn described(value: &Value) -> String {
         Value::Null => "nothing".to_owned(),
         Value::Bool(flag) => format!("{flag}"),
         Value::Number(number) => format!("the number {number}"),
-        Value::String(text) => format!("the text '{}'", tombolo_clusterset::name::excerpt(text)),
+        Value::String(text) => format!("the text '{}'", tombolo_clusterset::model::name::excerpt(text)),
         Value::Array(_) => "a list".to_owned(),
         Value::Object(_) => "an object".to_owned(),
     }

@@ -4,8 +4,8 @@ use std::cell::OnceCell;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use tombolo_clusterset::foreign::ForeignId;
-use tombolo_clusterset::pods::PodAccount;
+use tombolo_clusterset::model::foreign::ForeignId;
+use tombolo_clusterset::model::pods::PodAccount;
 use tombolo_clusterset::{ClusterId, Namespace};
 
 use super::path::Path;

@@ -1,6 +1,6 @@
 //! How much of a connection a sidecar must read, by the entries of its port. Pure.
 
-use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::mesh::egress::EgressProtocol;
 
 use super::{EgressPolicies, ListedPort};
 

@@ -9,7 +9,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::mesh::egress::EgressProtocol;
 use tombolo_clusterset::{ServiceKey, ServiceName};
 
 use super::facts::{Answer, Facts, Question};

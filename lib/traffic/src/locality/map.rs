@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::select::{Candidate, Plan, Rank, SHARE_ALL, Tier};
-use tombolo_clusterset::steering::ALL_PERCENT;
+use tombolo_clusterset::balance::select::{Candidate, Plan, Rank, SHARE_ALL, Tier};
+use tombolo_clusterset::model::steering::ALL_PERCENT;
 use tombolo_clusterset::{ClusterId, Import, Locality, Snapshot};
 
 use super::Localities;

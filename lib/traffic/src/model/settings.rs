@@ -50,7 +50,7 @@ pub struct Tls {
     /// The name of the server. None: that of the host.
     pub name: Option<Arc<str>>,
     /// The ids of other trust domains of which the server must prove one; the sidecar proves its own. Empty: `trust` counts.
-    pub spiffe_ids: Arc<[tombolo_clusterset::foreign::ForeignId]>,
+    pub spiffe_ids: Arc<[tombolo_clusterset::model::foreign::ForeignId]>,
     /// Whom the sidecar trusts, and how it proves itself.
     pub trust: Arc<HostTrust>,
     /// With it, the egress gateway begins TLS instead of the sidecar.

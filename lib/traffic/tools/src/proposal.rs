@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use tombolo_clusterset::egress::{EgressCount, EgressDecision, OTHER_HOSTS};
+use tombolo_clusterset::mesh::egress::{EgressCount, EgressDecision, OTHER_HOSTS};
 use tombolo_clusterset::{ServiceName, fnv};
 use tombolo_traffic::name::ROOT_NAMESPACE;
 

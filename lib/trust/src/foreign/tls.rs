@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::{ClientConfig, Error, ServerConfig};
 use rustls_pki_types::{CertificateDer, UnixTime};
-use tombolo_clusterset::foreign::{ForeignBundles, ForeignId};
+use tombolo_clusterset::model::foreign::{ForeignBundles, ForeignId};
 
 use super::{ForeignError, Proof, verify};
 use crate::state::WallClock;

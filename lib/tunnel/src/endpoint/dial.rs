@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rand::Rng;
 use rustls_pki_types::{CertificateDer, ServerName};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tombolo_clusterset::ClusterId;
 use tombolo_trust::Permit;

@@ -11,7 +11,7 @@ use quinn::{SendDatagramError, VarInt};
 
 use super::cut::canonical;
 use super::h2::H2Carrier;
-use super::halves::Stream;
+use super::halves::{RecvHalf, SendHalf, Stream};
 use super::quic::{QuicSocket, acknowledged};
 use crate::limits::FlowControl;
 use crate::metrics::Transport;

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 use tombolo_clusterset::LinkProfile;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 
 use super::on_both_transports;
 use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, next_pong, pattern, run};

@@ -1,7 +1,7 @@
 //! UDP flows leave room for the TCP flows of their tunnel.
 
 use futures_util::future::try_join_all;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 
 use super::on_both_transports;
 use super::site::Pair;

@@ -3,7 +3,7 @@
 use std::io;
 
 use futures_util::future::BoxFuture;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_trust::SpiffeId;
 
 use super::Tunnel;

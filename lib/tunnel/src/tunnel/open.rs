@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_wire::{frame, v1};
 
 use super::{BUDGET_USED_UP, Tunnel};

@@ -1,6 +1,6 @@
 //! Conversions of counted calls.
 
-use tombolo_clusterset::calls::{Call, CallCount, Count};
+use tombolo_clusterset::mesh::calls::{Call, CallCount, Count};
 
 use super::{InvalidField, check_count, port, service_key, text};
 use crate::v1;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::capacity::{Capacity, Constraint, Deployer, REPLICAS_MAX, Ramp};
-use tombolo_clusterset::drain::{Preparation, WAITS_MAX, Wait};
-use tombolo_clusterset::snapshot::INGRESSES_MAX;
+use tombolo_clusterset::model::capacity::{Capacity, Constraint, Deployer, REPLICAS_MAX, Ramp};
+use tombolo_clusterset::model::snapshot::INGRESSES_MAX;
+use tombolo_clusterset::operations::drain::{Preparation, WAITS_MAX, Wait};
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use super::{InvalidField, check_count, cluster_id, service_key};

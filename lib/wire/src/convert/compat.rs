@@ -59,7 +59,7 @@ mod tests {
     use std::net::IpAddr;
     use std::sync::Arc;
 
-    use tombolo_clusterset::snapshot::Change;
+    use tombolo_clusterset::model::snapshot::Change;
     use tombolo_clusterset::{ServiceKey, Snapshot};
 
     use super::*;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::drain::{Drain, End, PublicCalls, Rules, Schedule};
-use tombolo_clusterset::evidence::Tally;
-use tombolo_clusterset::share::Share;
+use tombolo_clusterset::model::share::Share;
+use tombolo_clusterset::operations::drain::{Drain, End, PublicCalls, Rules, Schedule};
+use tombolo_clusterset::operations::evidence::Tally;
 
 use super::evidence::{number_messages, numbers};
 use super::steering::percent;

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use tombolo_clusterset::drill::{DELAY_MAX, DRILL_MAX, Drill, DrillId, DrillKind, FaultTally, HttpFault};
-use tombolo_clusterset::share::Share;
+use tombolo_clusterset::model::share::Share;
+use tombolo_clusterset::operations::drill::{
+    DELAY_MAX, DRILL_MAX, Drill, DrillId, DrillKind, FaultTally, HttpFault,
+};
 
 use super::{InvalidField, cluster_id, port, required, service_key, text};
 use crate::v1;

@@ -1,6 +1,6 @@
 //! Conversions of counted traffic.
 
-use tombolo_clusterset::edges::{Durations, Edge, Security, Traffic};
+use tombolo_clusterset::mesh::edges::{Durations, Edge, Security, Traffic};
 use tombolo_clusterset::{ClusterId, Namespace};
 
 use super::{InvalidField, check_count, service_key, text};

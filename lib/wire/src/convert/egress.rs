@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 
 use tombolo_clusterset::ServiceName;
-use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressDecision, EgressProtocol, OTHER_HOSTS};
+use tombolo_clusterset::mesh::egress::{
+    EgressCall, EgressCount, EgressDecision, EgressProtocol, OTHER_HOSTS,
+};
 
 use super::{CALLS_PER_REPORT, InvalidField, check_count};
 use crate::v1;

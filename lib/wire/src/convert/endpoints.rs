@@ -1,7 +1,7 @@
 //! Conversions of changed endpoints.
 
 use tombolo_clusterset::EndpointSlice;
-use tombolo_clusterset::snapshot::{EndpointChanges, SliceChange};
+use tombolo_clusterset::model::snapshot::{EndpointChanges, SliceChange};
 
 use super::{
     InvalidField, MAX_ENDPOINTS, MAX_SLICES, address, address_bytes, check_count, cluster_id, required, text,

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::caller_reports::CallerReport;
-use tombolo_clusterset::drain::{ARRIVALS_MAX, Arrival, Arrivals, Reason, Volume};
-use tombolo_clusterset::drill::DrillCalls;
-use tombolo_clusterset::evidence::{
+use tombolo_clusterset::operations::caller_reports::CallerReport;
+use tombolo_clusterset::operations::drain::{ARRIVALS_MAX, Arrival, Arrivals, Reason, Volume};
+use tombolo_clusterset::operations::drill::DrillCalls;
+use tombolo_clusterset::operations::evidence::{
     CALLER_NAME_MAX, CALLERS_MAX, CallerCount, Count, Latency, SERVICES_MAX, StepTally, Tally,
 };
 use tombolo_clusterset::{ClusterId, DrillId, ServiceKey};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tombolo_clusterset::foreign::ForeignBundles;
+use tombolo_clusterset::model::foreign::ForeignBundles;
 
 use super::InvalidField;
 use crate::v1;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use tombolo_clusterset::export::ServiceSpec;
-use tombolo_clusterset::pod_name::PodName;
-use tombolo_clusterset::snapshot::{
+use tombolo_clusterset::model::export::ServiceSpec;
+use tombolo_clusterset::model::pod_name::PodName;
+use tombolo_clusterset::model::snapshot::{
     EXTERNAL_IPS_MAX, GatewayPort, History, Import, ImportedCluster, LocalExport,
 };
 use tombolo_clusterset::{ClusterId, Label};

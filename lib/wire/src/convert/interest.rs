@@ -1,7 +1,7 @@
 //! What a client of the snapshot stream wants to receive.
 
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::snapshot::Interest;
+use tombolo_clusterset::model::snapshot::Interest;
 
 use super::{InvalidField, service_key};
 use crate::v1;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::reachability::LinkState;
+use tombolo_clusterset::peers::reachability::LinkState;
 
 use super::{InvalidField, cluster_id, convert_enum, known_value, text};
 use crate::v1;

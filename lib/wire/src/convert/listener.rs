@@ -1,6 +1,6 @@
 //! Conversions of the gateway's listeners.
 
-use tombolo_clusterset::places::{BoundPlaces, ListenAddress, ListenerState, Target};
+use tombolo_clusterset::model::places::{BoundPlaces, ListenAddress, ListenerState, Target};
 
 use super::import::{endpoint_fields, optional_endpoint};
 use super::member::socket_address;
@@ -101,7 +101,7 @@ pub fn apply_listeners_update(
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::endpoint::Protocol;
+    use tombolo_clusterset::model::endpoint::Protocol;
     use tombolo_clusterset::{ClusterId, ServiceKey};
 
     use super::*;

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use tombolo_clusterset::reachability::Lease;
-use tombolo_clusterset::snapshot::ClusterView;
+use tombolo_clusterset::model::lease::Lease;
+use tombolo_clusterset::model::snapshot::ClusterView;
 use tombolo_clusterset::{Label, Locality};
 
 use super::steering::{cluster_labels, label_messages, steering, steering_message};

@@ -27,8 +27,8 @@ mod steering;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use bytes::Bytes;
-use tombolo_clusterset::conditions::Condition;
-use tombolo_clusterset::name::NameError;
+use tombolo_clusterset::model::conditions::Condition;
+use tombolo_clusterset::model::name::NameError;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
 
 use crate::v1;

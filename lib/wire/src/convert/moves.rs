@@ -1,6 +1,6 @@
 //! Conversions of the calls that have moved.
 
-use tombolo_clusterset::moves::{Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, Successes};
+use tombolo_clusterset::balance::moves::{Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, Successes};
 
 use super::{InvalidField, check_count, cluster_id, service_key};
 use crate::v1;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::endpoint::{
+use tombolo_clusterset::model::endpoint::{
     Endpoint, EndpointSlice, IpFamily, Protocol, Readiness, SlicePort, share_labels,
 };
-use tombolo_clusterset::export::{
+use tombolo_clusterset::model::export::{
     Export, ExportRecord, MAX_PORTS, ServicePort, ServiceSpec, ServiceType, SessionAffinity,
 };
-use tombolo_clusterset::loss_policy::LossPolicy;
+use tombolo_clusterset::model::loss_policy::LossPolicy;
 use tombolo_clusterset::{Label, Locality};
 
 use super::{

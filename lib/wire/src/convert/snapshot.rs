@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tombolo_clusterset::snapshot::{
+use tombolo_clusterset::model::snapshot::{
     Change, ClusterView, Delta, EndpointChanges, Import, KnownAddress, LocalExport, PolicyObject, SharedMap,
     Snapshot, Trust, Version, apply,
 };

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use tombolo_clusterset::drain::REPORT_INTERVALS;
-use tombolo_clusterset::steering::{
+use tombolo_clusterset::model::steering::{
     ALL_PERCENT, CLOSE_AFTER_MAX, Closing, ClusterLabels, Cost, DrainStep, LABELS_MAX, Steering, WEIGHTS,
     check_label_text,
 };
+use tombolo_clusterset::operations::drain::REPORT_INTERVALS;
 
 use super::{InvalidField, check_count, required};
 use crate::v1;

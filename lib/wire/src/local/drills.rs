@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::stream::{Stream, unfold};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tombolo_clusterset::drill::Drill;
+use tombolo_clusterset::operations::drill::Drill;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::{Clock, at};
 use tracing::warn;
@@ -206,7 +206,7 @@ async fn expire(sender: &watch::Sender<Option<RunningDrill>>) {
 mod tests {
     use futures_util::{FutureExt, StreamExt};
     use tombolo_clusterset::ClusterId;
-    use tombolo_clusterset::drill::{DrillId, DrillKind};
+    use tombolo_clusterset::operations::drill::{DrillId, DrillKind};
     use tombolo_daemon::seam::clock::HostClock;
 
     use super::*;

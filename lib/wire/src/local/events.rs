@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tombolo_clusterset::snapshot::{Change, Delta, EndpointChanges, KnownAddress, LocalExport, PolicyObject};
+use tombolo_clusterset::model::snapshot::{
+    Change, Delta, EndpointChanges, KnownAddress, LocalExport, PolicyObject,
+};
 use tombolo_clusterset::{Import, ServiceKey, Snapshot};
 
 use crate::convert::{address_lists, compat, endpoint_changes, trust_bundle};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::reachability::LinkState;
+use tombolo_clusterset::peers::reachability::LinkState;
 use tombolo_daemon::seam::Seams;
 use tonic::Code;
 use tracing::warn;

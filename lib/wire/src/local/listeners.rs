@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tombolo_clusterset::places::BoundPlaces;
+use tombolo_clusterset::model::places::BoundPlaces;
 use tombolo_daemon::seam::Seams;
 use tracing::warn;
 

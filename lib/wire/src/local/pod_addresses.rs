@@ -8,7 +8,7 @@ use futures_util::{StreamExt, future};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_stream::wrappers::WatchStream;
-use tombolo_clusterset::pods::{POD_ADDRESSES_MAX, PodAccount, PodTable, STALE_PODS_MAX, changes};
+use tombolo_clusterset::model::pods::{POD_ADDRESSES_MAX, PodAccount, PodTable, STALE_PODS_MAX, changes};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::at;
 use tonic::{Request, Response, Status};

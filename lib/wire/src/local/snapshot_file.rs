@@ -99,7 +99,7 @@ impl SnapshotFile {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_clusterset::snapshot::KnownAddress;
+    use tombolo_clusterset::model::snapshot::KnownAddress;
     use tombolo_test_support::fixtures;
 
     use super::*;

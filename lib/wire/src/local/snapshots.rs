@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::stream::{Stream, unfold};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tombolo_clusterset::snapshot::{Delta, Interest, diff};
+use tombolo_clusterset::model::snapshot::{Delta, Interest, diff};
 use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::Clock;
@@ -433,7 +433,7 @@ fn changes<'a>(delta: &'a Delta, interest: &'a Interest) -> impl Iterator<Item =
 mod tests {
     use std::collections::BTreeMap;
 
-    use tombolo_clusterset::export::SessionAffinity;
+    use tombolo_clusterset::model::export::SessionAffinity;
     use tombolo_clusterset::{Import, ServiceKey, ServiceSpec, ServiceType};
 
     use super::*;

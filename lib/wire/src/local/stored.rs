@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use prost::Message;
-use tombolo_clusterset::snapshot::Interest;
+use tombolo_clusterset::model::snapshot::Interest;
 use tombolo_clusterset::{ClusterId, Snapshot};
 
 use super::snapshots::each_event;

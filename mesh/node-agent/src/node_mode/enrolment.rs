@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep};
 use tombolo_capture::{Exclusions, load_for_running_pod, unload};
+use tombolo_clusterset::mesh::node_mode::{PodReport, ProxyCommand, ProxyEvent, ProxyStatus, RETIREMENT_MAX};
 use tombolo_clusterset::mesh::{MESH_PORT, SIDECAR_LABEL};
-use tombolo_clusterset::node_mode::{PodReport, ProxyCommand, ProxyEvent, ProxyStatus, RETIREMENT_MAX};
 
 use super::listeners::{Listeners, Offer};
 use super::plan::{self, Facts, Phase, PodState, Rules, Step};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use tokio::time::{Instant, sleep, timeout};
-use tombolo_clusterset::node_mode::{LIST_WAIT, REPORTS_MAX};
-use tombolo_clusterset::sidecar_settings::SidecarSettings;
+use tombolo_clusterset::mesh::node_mode::{LIST_WAIT, REPORTS_MAX};
+use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::supervise::{TaskError, TaskResult};
 use tombolo_daemon::{Seams, Shutdown};

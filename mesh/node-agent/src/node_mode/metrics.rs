@@ -4,7 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tombolo_clusterset::node_mode::ProxyStatus;
+use tombolo_clusterset::mesh::node_mode::ProxyStatus;
 
 /// The metrics.
 #[derive(Debug, Default)]

@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tombolo_capture::{Exclusions, KernelSupport};
+use tombolo_clusterset::mesh::node_mode::{NodePod, NodePods, PodReport, ProxyStatus};
 use tombolo_clusterset::mesh::{
     EXCLUDE_INBOUND_PORTS, EXCLUDE_OUTBOUND_PORTS, EXCLUDE_OUTBOUND_RANGES, PodSetting, SIDECAR_LABEL,
 };
-use tombolo_clusterset::node_mode::{NodePod, NodePods, PodReport, ProxyStatus};
 
 /// What the rules of a pod do.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,8 +15,8 @@ use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::{Framed, LinesCodec};
+use tombolo_clusterset::mesh::node_mode::{NodePod, PlainConnection, ProxyCommand, ProxyEvent};
 use tombolo_clusterset::mesh::{PROBES_VARIABLE, SETTINGS_VARIABLE};
-use tombolo_clusterset::node_mode::{NodePod, PlainConnection, ProxyCommand, ProxyEvent};
 use tombolo_daemon::log_limit::{LogBudget, Verdict};
 use tombolo_daemon::telemetry::{FILTER_VARIABLE, FORMAT_VARIABLE};
 

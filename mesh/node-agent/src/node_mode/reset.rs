@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use tombolo_clusterset::node_mode::PlainConnection;
+use tombolo_clusterset::mesh::node_mode::PlainConnection;
 use tombolo_daemon::sock_diag::SockDiag;
 
 /// The calling thread must be in the network namespace of the pod.

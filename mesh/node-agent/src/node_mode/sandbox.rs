@@ -13,7 +13,7 @@ use std::sync::Arc;
 use nix::ifaddrs::getifaddrs;
 use rustix::fs::{Mode, OFlags, open, openat};
 use tombolo_clusterset::mesh::SIDECAR_UID;
-use tombolo_clusterset::node_mode::{NodePod, NodePods};
+use tombolo_clusterset::mesh::node_mode::{NodePod, NodePods};
 
 use super::PROCESSES;
 use super::plan::needs_task;

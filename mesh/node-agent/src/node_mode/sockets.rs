@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use data_encoding::HEXUPPER;
 use tombolo_capture::Exclusions;
 use tombolo_capture::exclusions::Ports;
+use tombolo_clusterset::mesh::node_mode::PlainConnection;
 use tombolo_clusterset::mesh::{
     INBOUND_PORT, OUTBOUND_PORT, SIDECAR_ADMIN_PORT, SIDECAR_UID, SWAP_PORT_MASK,
 };
-use tombolo_clusterset::node_mode::PlainConnection;
 
 /// States of `include/net/tcp_states.h`.
 const TIME_WAIT: &str = "06";

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tombolo_clusterset::node_mode::{NodePod, PlainConnection};
+use tombolo_clusterset::mesh::node_mode::{NodePod, PlainConnection};
 
 use super::STATE;
 use super::plan::Rules;

@@ -6,9 +6,11 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tombolo_clusterset::confirmation::{CONFIRM_EVERY, LAG_AFTER, POLICIES_MAX, ROOT_NAMESPACE, fingerprint};
-use tombolo_clusterset::node_mode::RETIRED_SUFFIX;
-use tombolo_clusterset::snapshot::PolicyObject;
+use tombolo_clusterset::mesh::confirmation::{
+    CONFIRM_EVERY, LAG_AFTER, POLICIES_MAX, ROOT_NAMESPACE, fingerprint,
+};
+use tombolo_clusterset::mesh::node_mode::RETIRED_SUFFIX;
+use tombolo_clusterset::model::snapshot::PolicyObject;
 use tombolo_clusterset::{Namespace, Snapshot};
 use tombolo_daemon::Shutdown;
 use tombolo_proxy::inbound::Tolerance;

@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tombolo_clusterset::node_mode::{ProxyCommand, ProxyEvent, RETIREMENT_MAX};
+use tombolo_clusterset::mesh::node_mode::{ProxyCommand, ProxyEvent, RETIREMENT_MAX};
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_proxy::inbound::Tolerance;

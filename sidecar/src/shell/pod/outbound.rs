@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use tombolo_clusterset::endpoint::Protocol;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
-use tombolo_clusterset::places::{Target, places_of};
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::places::{Target, places_of};
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, Import, Namespace, Snapshot};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_proxy::outbound::Destination;
@@ -228,9 +228,9 @@ impl Destinations {
 mod tests {
     use std::collections::BTreeMap;
 
-    use tombolo_clusterset::export::ServiceType;
-    use tombolo_clusterset::policy::END_TO_END_ANNOTATION;
-    use tombolo_clusterset::snapshot::{KnownAddress, known_addresses};
+    use tombolo_clusterset::model::export::ServiceType;
+    use tombolo_clusterset::model::policy::END_TO_END_ANNOTATION;
+    use tombolo_clusterset::model::snapshot::{KnownAddress, known_addresses};
     use tombolo_test_support::fixtures::{self, key};
 
     use super::*;

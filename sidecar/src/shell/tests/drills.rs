@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tombolo_clusterset::drill::{Drill, DrillId, DrillKind, HttpFault};
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::share::Share;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::share::Share;
+use tombolo_clusterset::operations::drill::{Drill, DrillId, DrillKind, HttpFault};
 use tombolo_daemon::seam::clock::{Clock, HostClock};
 use tombolo_test_support::fixtures::{cluster, key};
 use tombolo_wire::local::RunningDrill;

@@ -15,10 +15,10 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use serde_json::json;
 use tombolo_capture::Exclusions;
-use tombolo_clusterset::calls::CallsAnswer;
-use tombolo_clusterset::egress::EgressCount;
 use tombolo_clusterset::mesh::SIDECAR_UID;
-use tombolo_clusterset::snapshot::known_addresses;
+use tombolo_clusterset::mesh::calls::CallsAnswer;
+use tombolo_clusterset::mesh::egress::EgressCount;
+use tombolo_clusterset::model::snapshot::known_addresses;
 use tombolo_test_support::fixtures::{self, key};
 use tombolo_traffic::Kind;
 

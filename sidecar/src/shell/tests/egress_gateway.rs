@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::snapshot::PolicyObject;
+use tombolo_clusterset::model::snapshot::PolicyObject;
 use tombolo_daemon::Seams;
 use tombolo_edge::placement::Placement;
 use tombolo_edge_rules::{Document, Settings, gateways};

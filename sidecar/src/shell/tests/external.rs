@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tombolo_clusterset::mesh::OUTBOUND_PORT;
-use tombolo_clusterset::snapshot::PolicyObject;
+use tombolo_clusterset::model::snapshot::PolicyObject;
 use tombolo_clusterset::{LinkProfile, Locality, Snapshot};
 use tombolo_daemon::seam::clock::count_only_idle_time;
 use tombolo_daemon::seam::net::TestAddresses;

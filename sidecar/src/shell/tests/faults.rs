@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::time::timeout;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::policy::ADAPTIVE_ANNOTATION;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::policy::ADAPTIVE_ANNOTATION;
 use tombolo_daemon::seam::net::{FaultyNetwork, Stream};
 
 use super::log;

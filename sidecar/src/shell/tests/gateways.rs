@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, LinkState};
 use tombolo_daemon::Seams;
 use tombolo_pool::links::{LinkSettings, Target};

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, UdpSocket};
 use tombolo_clusterset::LinkState;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_daemon::seam::net::{Accept, FaultyNetwork, Listener, Stream};
 use tombolo_tunnel::Refusal;
 
@@ -290,8 +290,8 @@ async fn an_endpoint_that_requires_mtls_never_gets_plain_connections() {
         let export = site.snapshot.exports.get_mut(&key(service)).unwrap();
         let annotations = &mut Arc::make_mut(export).spec.annotations;
         annotations.insert(
-            tombolo_clusterset::policy::MTLS_ANNOTATION.into(),
-            tombolo_clusterset::policy::MTLS_REQUIRED.into(),
+            tombolo_clusterset::model::policy::MTLS_ANNOTATION.into(),
+            tombolo_clusterset::model::policy::MTLS_REQUIRED.into(),
         );
     }
     site.publish().await;

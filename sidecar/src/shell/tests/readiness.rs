@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tombolo_clusterset::Readiness;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_test_support::fixtures::{cluster, key};
 
 use super::site::{Remote, Site, World, backend, reached};

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
-use tombolo_clusterset::snapshot::SharedMap;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::snapshot::SharedMap;
 use tombolo_clusterset::{
     ClusterId, Endpoint, EndpointSlice, Import, ImportedCluster, LossPolicy, Namespace, Readiness,
     ServiceKey, ServiceName, ServicePort, ServiceSpec, ServiceType, SlicePort, Snapshot,

@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use data_encoding::BASE64;
 use serde_json::Value;
 use tombolo_clusterset::Label;
+use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::mesh::{SETTINGS_VARIABLE, SIDECAR_ADMIN_PORT};
-use tombolo_clusterset::sidecar_settings::SidecarSettings;
 
 use super::CALLS;
 use super::pods::MEASURED;

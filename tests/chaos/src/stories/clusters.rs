@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use tokio::time::sleep;
-use tombolo_clusterset::reachability::WITHDRAW_GRACE;
+use tombolo_clusterset::peers::reachability::WITHDRAW_GRACE;
 use tombolo_lab::wide_area::{AKS, BROKERS, Fault, GKE, Node};
 
 use crate::budget::Budget;

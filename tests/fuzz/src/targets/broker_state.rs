@@ -16,7 +16,7 @@ use tombolo_broker::state::{ApplyResult, EntryKey, Refusal, State, apply};
 use tombolo_broker::stored::{decode_batch, decode_state, encode_batch, encode_state};
 use tombolo_broker::watch_log::{CatchUp, WatchLog};
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::drill::DRILL_MAX;
+use tombolo_clusterset::operations::drill::DRILL_MAX;
 use tombolo_trust::{Fingerprint, TokenId};
 
 use self::follower::Follower;

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use arbitrary::{Arbitrary, Unstructured};
 use tombolo_clusterset::LossPolicy;
-use tombolo_clusterset::link::{LinkProfile, LinkTracker, REJOIN_ANSWERS, SUPPRESSED_MAX};
-use tombolo_clusterset::reachability::{BothLost, Lease, Link, LinkState, Verdict, WITHDRAW_GRACE, verdict};
+use tombolo_clusterset::model::lease::Lease;
+use tombolo_clusterset::peers::link::{LinkProfile, LinkTracker, REJOIN_ANSWERS, SUPPRESSED_MAX};
+use tombolo_clusterset::peers::reachability::{BothLost, Link, LinkState, Verdict, WITHDRAW_GRACE, verdict};
 
 use super::{instant, steps};
 use crate::Target;

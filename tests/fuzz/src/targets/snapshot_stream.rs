@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use arbitrary::{Arbitrary, Unstructured};
 use prost::Message;
-use tombolo_clusterset::snapshot::{
+use tombolo_clusterset::model::snapshot::{
     ClusterView, EndpointChanges, Import, KnownAddress, LocalExport, PolicyObject, Snapshot, Version, apply,
     diff,
 };

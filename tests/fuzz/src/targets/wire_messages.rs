@@ -6,8 +6,8 @@
 use std::fmt::Debug;
 
 use prost::Message;
-use tombolo_clusterset::places::BoundPlaces;
-use tombolo_clusterset::snapshot::{ImportedCluster, LocalExport};
+use tombolo_clusterset::model::places::BoundPlaces;
+use tombolo_clusterset::model::snapshot::{ImportedCluster, LocalExport};
 use tombolo_clusterset::{
     ClusterView, Drill, Endpoint, EndpointSlice, Export, ExportRecord, Import, Locality, ServiceKey,
     ServicePort, ServiceSpec,

@@ -9,9 +9,9 @@ use tombolo_clusterset::balance::ejection::{OutlierPolicy, Outliers};
 use tombolo_clusterset::balance::failover::Failover;
 use tombolo_clusterset::balance::load::{Load, least_latency};
 use tombolo_clusterset::balance::places::{cluster_of, places, tier_in};
-use tombolo_clusterset::call_result::CallResult;
-use tombolo_clusterset::policy::is_adaptive;
-use tombolo_clusterset::select::{Candidate, Signals, Tier, first_tier, plan};
+use tombolo_clusterset::balance::select::{Candidate, Signals, Tier, first_tier, plan};
+use tombolo_clusterset::model::call_result::CallResult;
+use tombolo_clusterset::model::policy::is_adaptive;
 
 use super::Pod;
 use super::view::{IDS, View};

@@ -6,12 +6,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tombolo_clusterset::balance::ejection::Member;
-use tombolo_clusterset::endpoint::{IpFamily, Protocol};
-use tombolo_clusterset::export::SessionAffinity;
-use tombolo_clusterset::failback::{Failback, Observation};
-use tombolo_clusterset::select::Signals;
-use tombolo_clusterset::snapshot::History;
-use tombolo_clusterset::steering::DrainStep;
+use tombolo_clusterset::balance::failback::{GradualFailback, Observation};
+use tombolo_clusterset::balance::select::Signals;
+use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
+use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::snapshot::History;
+use tombolo_clusterset::model::steering::DrainStep;
 use tombolo_clusterset::{
     ClusterId, ClusterView, Endpoint, EndpointSlice, Import, ImportedCluster, Label, Lease, Link, LinkState,
     Locality, LossPolicy, Readiness, ServiceKey, ServicePort, ServiceSpec, ServiceType, SlicePort, Snapshot,
@@ -34,7 +34,7 @@ pub(super) struct View {
     pub(super) snapshot: Snapshot,
     pub(super) import: Import,
     pub(super) signals: Signals,
-    failback: Failback,
+    failback: GradualFailback,
     /// What `import` was made from: the ready and the listed pods of home, its failback, and whether the failure lasts.
     inputs: Option<((usize, usize), Option<u8>, bool)>,
 }
@@ -63,7 +63,7 @@ impl View {
             snapshot,
             import: import(scenario),
             signals,
-            failback: Failback::new(0).next(observation(scenario, scenario.pods[HOME], 0.0)),
+            failback: GradualFailback::new(0).next(observation(scenario, scenario.pods[HOME], 0.0)),
             inputs: None,
         }
     }

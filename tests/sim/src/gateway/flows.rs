@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tombolo_clusterset::dispatch::{Dispatch, Step};
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::select::{Rank, Signals};
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::balance::dispatch::{Dispatch, Step};
+use tombolo_clusterset::balance::select::{Rank, Signals};
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, Import, ImportedCluster, ServiceKey, Steering};
 use tombolo_gateway::admission::admit;
 use tombolo_proxy::PortId;

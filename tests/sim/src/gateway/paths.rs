@@ -1,7 +1,7 @@
 //! The tunnels of a gateway.
 
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::link::LinkProfile;
+use tombolo_clusterset::peers::link::LinkProfile;
 use tombolo_pool::links::{Action, TunnelInfo, TunnelStatus};
 use tombolo_tunnel::health::{Fitness, Health};
 use tombolo_tunnel::liveness::RESET_AFTER;

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::places::Target;
-use tombolo_clusterset::pod_name::PodName;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::places::Target;
+use tombolo_clusterset::model::pod_name::PodName;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_proxy::PortId;
 use tombolo_proxy::upstream::Attempt;
 use tombolo_proxy::upstream::backends::{Side, of_pod};

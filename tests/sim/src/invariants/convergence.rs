@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tombolo_clusterset::merge::merge;
+use tombolo_clusterset::model::merge::merge;
 use tombolo_clusterset::{ExportRecord, Lease, LinkState};
 
 use super::View;

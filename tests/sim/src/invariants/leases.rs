@@ -2,7 +2,7 @@
 
 use tombolo_broker::state::State;
 use tombolo_clusterset::Lease;
-use tombolo_clusterset::policy::Grants;
+use tombolo_clusterset::model::policy::Grants;
 
 use super::{Invariant, View};
 use crate::environment::Fact;

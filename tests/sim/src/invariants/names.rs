@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Instant;
 
-use tombolo_clusterset::reachability::WITHDRAW_GRACE;
+use tombolo_clusterset::peers::reachability::WITHDRAW_GRACE;
 use tombolo_clusterset::{
     ClusterId, Import, Lease, LinkState, LossPolicy, Readiness, ServiceKey, ServiceType, Snapshot,
 };

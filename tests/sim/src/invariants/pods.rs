@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use tombolo_clusterset::places::places_of;
+use tombolo_clusterset::model::places::places_of;
 use tombolo_clusterset::{Endpoint, Import};
 
 use super::{Invariant, View};

@@ -1,6 +1,6 @@
 //! A cluster that is lost for good loses its lease. Only services with the policy `Keep` still use it.
 
-use tombolo_clusterset::select::{Signals, plan};
+use tombolo_clusterset::balance::select::{Signals, plan};
 use tombolo_clusterset::{Lease, Locality, LossPolicy};
 
 use super::View;

@@ -6,7 +6,7 @@ mod deployment;
 use std::time::Duration;
 
 use rand::Rng;
-use tombolo_clusterset::scaling::RELEASE_AFTER;
+use tombolo_clusterset::operations::scaling::RELEASE_AFTER;
 
 use self::deployment::Deployment;
 use super::{Violation, World};

@@ -9,7 +9,7 @@ use anyhow::Result;
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tombolo_clusterset::node_mode::{NodePods, PodReport};
+use tombolo_clusterset::mesh::node_mode::{NodePods, PodReport};
 use tombolo_clusterset::{Snapshot, fnv};
 use tombolo_daemon::Seams;
 use tombolo_daemon::seam::clock::unix_ms;

@@ -1,7 +1,7 @@
 //! Operator calls about other trust domains: add and remove them.
 
 use bytes::Bytes;
-use tombolo_clusterset::foreign::{ForeignDomain, ForeignId, ForeignNameError};
+use tombolo_clusterset::model::foreign::{ForeignDomain, ForeignId, ForeignNameError};
 use tombolo_trust::OperatorName;
 use tombolo_trust::foreign::{Bundle, is_unexpired};
 use tombolo_wire::v1;

@@ -1,7 +1,7 @@
 //! Operator calls that move traffic: drains, the settings of clusters, and confinements.
 
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::drain::{Drain, End, Rules, Schedule};
+use tombolo_clusterset::operations::drain::{Drain, End, Rules, Schedule};
 use tombolo_trust::OperatorName;
 use tombolo_wire::convert::{close_after, label_text};
 use tombolo_wire::v1;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::Namespace;
-use tombolo_clusterset::confirmation::ROOT_NAMESPACE;
+use tombolo_clusterset::mesh::confirmation::ROOT_NAMESPACE;
 use tombolo_install::istio;
 use tombolo_traffic::Kind;
 

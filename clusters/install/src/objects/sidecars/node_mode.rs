@@ -1,8 +1,8 @@
 //! Adds the init container to new pods in node mode. A pod that cannot have a proxy is not refused, but waits.
 
 use serde_json::{Value, json};
+use tombolo_clusterset::mesh::node_mode::{NODE, OBJECT_NAME, node_agent_namespace};
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
-use tombolo_clusterset::node_mode::{NODE, OBJECT_NAME, node_agent_namespace};
 use tombolo_injection::parts::{RULES, node_mode_parts};
 use tombolo_injection::review::NODE_MODE_PATH;
 

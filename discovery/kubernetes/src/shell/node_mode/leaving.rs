@@ -9,7 +9,7 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tombolo_clusterset::node_mode::{NodePod, Versions};
+use tombolo_clusterset::mesh::node_mode::{NodePod, Versions};
 use tombolo_daemon::supervise::TaskError;
 
 use super::watches::{namespace_state, version};

@@ -10,7 +10,7 @@ use kube::{Api, Client};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tombolo_clusterset::mesh::SETTINGS_CONFIG_MAP;
-use tombolo_clusterset::node_mode::{OBJECT_NAME, node_agent_namespace};
+use tombolo_clusterset::mesh::node_mode::{OBJECT_NAME, node_agent_namespace};
 use tombolo_daemon::supervise::{TaskError, TaskResult};
 
 use crate::api::well_known::FIELD_MANAGER;

@@ -12,7 +12,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use tokio::sync::watch;
 use tombolo_clusterset::mesh::MESH_LABEL;
-use tombolo_clusterset::node_mode::{NamespaceState, NodePod, RELEASE_ANNOTATION};
+use tombolo_clusterset::mesh::node_mode::{NamespaceState, NodePod, RELEASE_ANNOTATION};
 
 use crate::node_mode::{Namespaces, NodeTable, PodsByNode};
 use crate::shell::pod_addresses::PAGE_SIZE;

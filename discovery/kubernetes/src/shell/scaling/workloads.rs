@@ -10,7 +10,7 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
-use tombolo_clusterset::scaling::{Floor, Memory, Target, Write};
+use tombolo_clusterset::operations::scaling::{Floor, Memory, Target, Write};
 use tombolo_clusterset::{Namespace, ServiceName};
 
 use super::request::{patch_params, request};

@@ -6,8 +6,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use super::*;
-use crate::call_result::CallEnd::{Abandoned, Broken, TimedOut};
 use crate::fixtures::id;
+use crate::model::call_result::CallEnd::{Abandoned, Broken, TimedOut};
 
 const NAMES: [&str; 3] = ["east", "west", "north"];
 const OK: CallEnd = CallEnd::SUCCESS;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use tombolo_clusterset::edges::Security;
-use tombolo_clusterset::open_call::Closure;
+use tombolo_clusterset::mesh::edges::Security;
+use tombolo_clusterset::operations::open_call::Closure;
 use tombolo_daemon::seam::clock::at;
 use tombolo_traffic::retry::TryEnd;
 

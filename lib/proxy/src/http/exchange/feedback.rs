@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::call_result::{CallEnd, CallResult};
-use tombolo_clusterset::moves::Cause;
+use tombolo_clusterset::balance::moves::Cause;
+use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 use tombolo_daemon::connection_limit::source_of;
 use tombolo_traffic::retry::TryEnd;
 

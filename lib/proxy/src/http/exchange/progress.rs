@@ -1,6 +1,6 @@
 //! Follows one try to its outcome, and tells both the record and the endpoint's feedback.
 
-use tombolo_clusterset::call_result::CallEnd;
+use tombolo_clusterset::model::call_result::CallEnd;
 
 use super::feedback::Feedback;
 use crate::codec::body::CopyError;

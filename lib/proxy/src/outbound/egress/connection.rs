@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use tokio::time::sleep;
-use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::mesh::egress::EgressProtocol;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_traffic::egress::{Attention, Call, Evidence, Names, Way};
 

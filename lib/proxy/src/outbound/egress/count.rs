@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use tombolo_clusterset::ServiceName;
-use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressDecision, EgressProtocol};
+use tombolo_clusterset::mesh::egress::{EgressCall, EgressCount, EgressDecision, EgressProtocol};
 use tombolo_traffic::egress::{Call, Egress, Evidence, Way, host_name};
 use tombolo_traffic_api::Policies;
 

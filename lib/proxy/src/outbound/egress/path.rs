@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use rand::seq::SliceRandom;
-use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::mesh::egress::EgressProtocol;
 use tombolo_traffic::egress::{Address, Call, Evidence, GatewayName, Listing, Way};
 use tombolo_traffic_api::Policies;
 

@@ -3,9 +3,9 @@ use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::policy::MTLS_ANNOTATION;
-use tombolo_clusterset::snapshot::Scope;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::policy::MTLS_ANNOTATION;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_clusterset::{Link, LinkState};
 
 use tombolo_clusterset::mesh::SIDECAR_LABEL;

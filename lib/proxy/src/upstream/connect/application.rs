@@ -8,7 +8,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use tokio::time::timeout;
-use tombolo_clusterset::dispatch::OPEN_LIMIT;
+use tombolo_clusterset::balance::dispatch::OPEN_LIMIT;
 use tombolo_clusterset::mesh::{SWAP_PORT_MASK, SWAP_PRIORITY};
 use tombolo_daemon::seam::net::{Network, Stream};
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom;
 use tokio::time::timeout;
-use tombolo_clusterset::endpoint::{Protocol, Readiness};
-use tombolo_clusterset::export::SessionAffinity;
+use tombolo_clusterset::model::endpoint::{Protocol, Readiness};
+use tombolo_clusterset::model::export::SessionAffinity;
 use tombolo_clusterset::{ClusterId, LinkState, Snapshot};
 
 use super::endpoint::{connect_to_sidecar, preferred_content};

@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::UdpSocket;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tombolo_clusterset::dispatch::OPEN_LIMIT;
+use tombolo_clusterset::balance::dispatch::OPEN_LIMIT;
 use tombolo_daemon::seam::net::Stream;
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};

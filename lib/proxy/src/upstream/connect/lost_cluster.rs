@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
-use tombolo_clusterset::endpoint::Readiness;
+use tombolo_clusterset::model::endpoint::Readiness;
 use tombolo_clusterset::{ClusterId, LinkState, ServiceType, Snapshot};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::liveness::{Patience, RESET_AFTER, SILENCE_MAX};

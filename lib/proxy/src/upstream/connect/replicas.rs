@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tombolo_clusterset::dispatch::hedge_after;
+use tombolo_clusterset::balance::dispatch::hedge_after;
 use tombolo_tunnel::{OpenError, Refusal, Tunnel};
 
 use super::link;

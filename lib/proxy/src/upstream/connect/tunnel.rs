@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tombolo_clusterset::ClusterId;
-use tombolo_clusterset::endpoint::Protocol;
-use tombolo_clusterset::policy::requires_end_to_end;
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::policy::requires_end_to_end;
 use tombolo_pool::{NoTunnel, Pool, Request};
 use tombolo_tunnel::limits::UNANNOUNCED_AGE_MAX;
 use tombolo_tunnel::{ClientPod, FlowHeader, FlowPath, OpenError, Refusal, Tunnel};

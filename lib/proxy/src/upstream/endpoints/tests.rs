@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tombolo_clusterset::balance::places::Place;
-use tombolo_clusterset::call_result::{CallEnd, CallResult};
-use tombolo_clusterset::select::{Plan, SHARE_ALL};
+use tombolo_clusterset::balance::select::{Plan, SHARE_ALL};
+use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::{Endpoint as Address, Readiness};
 use tombolo_test_support::fixtures::cluster;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use serde_json::Value;
-use tombolo_clusterset::foreign::ForeignId;
+use tombolo_clusterset::model::foreign::ForeignId;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
 use tombolo_traffic::access::{
     Action, Authorizer, Condition, HttpCheck, On, PathPattern, Pattern, Policy, Rule, WorkloadMatch,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::mesh::egress::EgressProtocol;
 use tombolo_clusterset::{ServiceKey, ServiceName};
 use tombolo_traffic::egress::{Address, Endpoint, GatewayName, ListedPort};
 use tombolo_traffic::external::{Entry, ExternalPort};

@@ -1,6 +1,6 @@
 //! Which routes count for the connections without HTTP to a service port.
 
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{ServiceKey, ServicePort};
 use tombolo_traffic::connection::{ConnectionRoutes, carries_tls};
 

@@ -4,7 +4,7 @@
 //! documents has sent for it. Never change a line: sidecars of earlier releases depend on these bytes.
 
 use serde_json::{Value, json};
-use tombolo_clusterset::snapshot::PolicyObject;
+use tombolo_clusterset::model::snapshot::PolicyObject;
 use tombolo_traffic_api::object::OBJECT_BYTES_MAX;
 use tombolo_traffic_api::{Object, kinds};
 

@@ -4,7 +4,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 use tombolo_clusterset::ServicePort;
-use tombolo_clusterset::endpoint::Protocol;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_traffic::Kind::VirtualService;
 use tombolo_traffic::connection::Verdict;
 use tombolo_traffic::decide::Availability;

@@ -1,7 +1,7 @@
 //! Which egress mode counts, and what the ServiceEntries allow.
 
 use serde_json::{Value, json};
-use tombolo_clusterset::egress::EgressProtocol::Http;
+use tombolo_clusterset::mesh::egress::EgressProtocol::Http;
 use tombolo_traffic::Kind::{self, AccessPolicy, ServiceEntry, Sidecar};
 use tombolo_traffic::egress::host_name;
 use tombolo_traffic_api::{Object, Policies, Severity};

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use tombolo_clusterset::egress::EgressProtocol::{self, Http, Tcp, Tls};
-use tombolo_clusterset::egress::{EgressCall, EgressCount, EgressDecision};
+use tombolo_clusterset::mesh::egress::EgressProtocol::{self, Http, Tcp, Tls};
+use tombolo_clusterset::mesh::egress::{EgressCall, EgressCount, EgressDecision};
 use tombolo_traffic::Kind::{AccessPolicy, DestinationRule, ServiceEntry, VirtualService};
 use tombolo_traffic::egress::{Answer, Call, Facts, Question, Way, way};
 use tombolo_traffic_api::{Object, Policies};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
-use tombolo_clusterset::snapshot::Scope::{self, Cluster, Clusterset};
+use tombolo_clusterset::model::snapshot::Scope::{self, Cluster, Clusterset};
 use tombolo_traffic::Kind;
 use tombolo_traffic::model::Action;
 use tombolo_traffic::retry::{Facts, RetryReason, TryEnd, again, pause};

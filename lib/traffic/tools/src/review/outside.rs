@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use tombolo_clusterset::ServiceKey;
-use tombolo_clusterset::egress::EgressProtocol;
+use tombolo_clusterset::mesh::egress::EgressProtocol;
 use tombolo_traffic::egress::ListedPort;
 use tombolo_traffic::external::Externals;
 use tombolo_traffic::hosts::Host;

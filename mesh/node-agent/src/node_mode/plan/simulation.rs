@@ -3,8 +3,8 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use tombolo_clusterset::mesh::node_mode::{NODE, NamespaceState, Versions, is_requested};
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
-use tombolo_clusterset::node_mode::{NODE, NamespaceState, Versions, is_requested};
 
 use super::*;
 

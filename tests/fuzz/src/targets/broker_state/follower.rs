@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tombolo_broker::command::BrokerAddresses;
 use tombolo_broker::state::{EntryKey, Member, State, StoredExport, Trust};
-use tombolo_clusterset::policy::Grants;
+use tombolo_clusterset::model::policy::Grants;
 use tombolo_clusterset::{ClusterId, ClusterView, Drill, ServiceKey};
 
 /// A copy of the state that watchers see. It is updated from the changed keys only.

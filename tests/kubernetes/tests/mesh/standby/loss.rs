@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tombolo_bed::Cluster;
-use tombolo_clusterset::scaling::RELEASE_AFTER;
+use tombolo_clusterset::operations::scaling::RELEASE_AFTER;
 use tombolo_test_support::{throughout, within};
 
 use super::load::RecordedProcess;

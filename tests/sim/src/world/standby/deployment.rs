@@ -4,7 +4,7 @@ use std::fmt;
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use tombolo_clusterset::scaling::{
+use tombolo_clusterset::operations::scaling::{
     Autoscaler, Floor, Losses, Memory, Range, Request, Situation, Target, Workload, Write,
 };
 use tombolo_clusterset::{Endpoint, Readiness};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tombolo_clusterset::foreign::ForeignId;
+use tombolo_clusterset::model::foreign::ForeignId;
 use tombolo_traffic::hosts::{Host, external_name};
 use tombolo_traffic::model::{Credential, HostKeys, HostTrust, Tls as Origination};
 

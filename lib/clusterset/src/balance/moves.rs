@@ -1,0 +1,149 @@
+//! What callers tell their agent about calls that left the cluster for which they were meant.
+
+use std::ops::AddAssign;
+
+use crate::model::name::{ClusterId, ServiceKey};
+
+/// The most moves of one report, and of one agent. An operator reads only the first ones.
+pub const MOVES_MAX: usize = 256;
+
+/// A move is notable from this share of the recent calls on, and from so many. Probes and chance stay below that.
+const NOTABLE_PERCENT: u64 = 10;
+const NOTABLE_CALLS: u64 = 3;
+
+const FURTHER: &str = "further services are served in other clusters: ";
+
+/// Calls that go elsewhere.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Move {
+    /// The called service.
+    pub service: ServiceKey,
+    /// The cluster that they leave.
+    pub from: ClusterId,
+    /// The cluster that gets them.
+    pub to: ClusterId,
+    /// Why.
+    pub cause: Cause,
+}
+
+/// Why calls go elsewhere.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// Their cluster [fails more calls](crate::balance::failover) than another one, or has not accepted their connections.
+    Overflow,
+    /// Outlier detection has ejected endpoints of their cluster.
+    Ejection,
+    /// A gateway cannot connect to the pods of its own cluster.
+    Unreachable,
+    /// Their connections were opened earlier, and stay there. New ones are served by the cluster of their callers again.
+    OpenConnections,
+}
+
+/// The calls that have taken one [`Move`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MovedCalls {
+    /// Those since the last report.
+    pub new: u64,
+    /// None for [`Cause::Unreachable`] and [`Cause::OpenConnections`], and from callers before release 0.6.
+    pub recent: Option<RecentCalls>,
+}
+
+/// The calls to a service in the last 10 to 20 s, as far as they concern one [`Move`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RecentCalls {
+    /// The calls that have ended in any cluster.
+    pub all: u64,
+    /// The calls that have taken this move.
+    pub moved: u64,
+    /// The calls that have ended in the cluster that they leave.
+    pub from: Successes,
+    /// The calls that have ended in the cluster that gets them.
+    pub to: Successes,
+}
+
+/// Some calls that have ended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Successes {
+    /// All of them.
+    pub calls: u64,
+    /// Those with a status below 400.
+    pub succeeded: u64,
+}
+
+impl MovedCalls {
+    /// Whether an operator should learn of them.
+    #[must_use]
+    pub fn are_notable(&self) -> bool {
+        self.recent.is_none_or(|recent| {
+            recent.moved >= NOTABLE_CALLS && percent(recent.moved, recent.all) >= Some(NOTABLE_PERCENT)
+        })
+    }
+}
+
+impl RecentCalls {
+    /// The share of the calls that have ended in the cluster that gets them. None before any has ended.
+    #[must_use]
+    pub fn percent_at_receiver(&self) -> Option<u64> {
+        percent(self.to.calls, self.all)
+    }
+}
+
+impl Successes {
+    /// The success rate. None without calls.
+    #[must_use]
+    pub fn percent(&self) -> Option<u64> {
+        percent(self.succeeded, self.calls)
+    }
+}
+
+impl AddAssign for MovedCalls {
+    fn add_assign(&mut self, other: Self) {
+        self.new = self.new.saturating_add(other.new);
+        if let Some(recent) = other.recent {
+            *self.recent.get_or_insert_default() += recent;
+        }
+    }
+}
+
+impl AddAssign for RecentCalls {
+    fn add_assign(&mut self, other: Self) {
+        self.all = self.all.saturating_add(other.all);
+        self.moved = self.moved.saturating_add(other.moved);
+        self.from += other.from;
+        self.to += other.to;
+    }
+}
+
+impl AddAssign for Successes {
+    fn add_assign(&mut self, other: Self) {
+        self.calls = self.calls.saturating_add(other.calls);
+        self.succeeded = self.succeeded.saturating_add(other.succeeded);
+    }
+}
+
+fn percent(some: u64, all: u64) -> Option<u64> {
+    Some(some.saturating_mul(100).checked_div(all)?.min(100))
+}
+
+/// How an agent's warning about moved calls to `service` begins.
+#[must_use]
+pub fn warning_start(service: &impl std::fmt::Display) -> String {
+    format!("calls to {service} move to")
+}
+
+/// An agent's warning about the moves for which it has no single warnings.
+#[must_use]
+pub fn further_warning<'s>(services: impl ExactSizeIterator<Item = &'s ServiceKey>) -> String {
+    let count = services.len();
+    let names: Vec<String> = services.map(ToString::to_string).collect();
+    format!("calls to {count} {FURTHER}{}", names.join(", "))
+}
+
+/// Whether an agent's `warning` says that calls to `service` move.
+#[must_use]
+pub fn is_warning_about(warning: &str, service: &str) -> bool {
+    match warning.split_once(FURTHER) {
+        Some((_, names)) => names.split(", ").any(|name| name == service),
+        None => warning.starts_with(&warning_start(&service)),
+    }
+}
