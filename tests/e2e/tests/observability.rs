@@ -2,6 +2,7 @@
 
 pub(crate) mod browser;
 mod many_clusters;
+mod many_services;
 mod metrics;
 mod outages;
 mod page;

@@ -1,16 +1,18 @@
 // Shows the picture of the clusterset, and starts drills.
 
 import { showCharts } from "./charts.js";
-import { SYMBOLS, byId, cell, digits, duration, element, mark, more, note, percent, plural, show, styled, svg, table } from "./elements.js";
+import { SYMBOLS, byId, cell, digits, duration, element, mark, more, note, perSecond, percent, plural, show, styled, table } from "./elements.js";
+import { callerName, showGraph } from "./graph.js";
 import { showMap } from "./map.js";
 
 const REFRESH_MS = 1000;
-const ROW_PX = 40; // --row in page.css
 const LINK_HEALTH = { up: "healthy", suspect: "degraded", down: "failing", unknown: "idle" };
 const SECURITY = { mtls: ["healthy", "mTLS"], tunnel: ["idle", "tunnel"], plain: ["degraded", "plain"] };
 
 const form = byId("drill");
 let drillError = "";
+let opened = ""; // The value of the pressed button of the graph.
+let isPointerDown = false; // A click is lost if its button is replaced meanwhile.
 
 // Parts
 
@@ -51,48 +53,37 @@ function showServices({ services, window_seconds }) {
   show("services", table([["State", "narrow"], ["Service", "wide"], ...numbers, ["Ready endpoints"]], rows), more(services));
 }
 
-/** One row for each edge, with its caller on the left and its service on the right. */
-function showCalls({ edges }) {
-  if (!edges.rows.length) return show("calls", note("No calls have been counted. They appear when a sidecar or a gateway carries them."));
+/** One row for each pair of clusters and each version, of the opened edge or node. */
+function showOpened({ edges }) {
+  if (!opened) return show("opened");
   const rows = edges.rows.map(({ edge, figures }) => {
-    const [health, security] = SECURITY[edge.security];
-    const row = element("tr", { className: figures.health }, figureCells(figures), cell(digits(figures.calls), "number"));
-    row.append(cell(edge.to ? mark(health, security) : "–"), cell(edge.version || "–"));
-    row.ariaLabel = `${callerOf(edge).join(" in ")} calls ${serviceOf(edge).join(" in ")}`;
-    return row;
+    const names = [callerName(edge.caller), edge.from, edge.service, edge.to ?? "no cluster", edge.version || "–"];
+    const security = cell(edge.to ? mark(...SECURITY[edge.security]) : "–");
+    return element("tr", { className: figures.health }, names.map((name) => cell(name, "whole")), security, figureCells(figures), cell(digits(figures.calls), "number"));
   });
-  const columns = [...["Rate", "Errors", "p50", "p99", "All calls"].map((name) => [name, "number"]), ["Security"], ["Version"]];
-  const [callers, fromCallers] = side(edges.rows, callerOf, false);
-  const [services, toServices] = side(edges.rows, serviceOf, true);
-  show("calls", element("div", { className: "flow" }, callers, fromCallers, table(columns, rows), toServices, services), more(edges));
+
+  const numbers = ["Rate", "Errors", "p50", "p99", "All calls"].map((name) => [name, "number tight"]);
+  const columns = [["Caller"], ["In cluster"], ["Service"], ["Served in"], ["Version", "tight"], ["Security", "tight"], ...numbers];
+  const close = element("button", { className: "name", value: opened }, "close");
+  show("opened", element("h3", {}, `Calls${openedName()} `, close), table(columns, rows), more(edges));
 }
 
-const callerOf = (edge) => [edge.caller || "clients without a sidecar", edge.from];
-const serviceOf = (edge) => [edge.service, edge.to ?? "no cluster"];
+function openedName() {
+  const { caller, service } = JSON.parse(opened || "{}");
+  return (caller == null ? "" : ` of ${callerName(caller)}`) + (service == null ? "" : ` to ${service}`);
+}
 
-/** The nodes at one end of the edges, and the curves to them. Each node stands beside the middle one of its rows. */
-function side(rows, nameOf, isRight) {
-  const rowsOf = new Map();
-  rows.forEach(({ edge }, at) => {
-    const key = JSON.stringify(nameOf(edge));
-    rowsOf.set(key, [...(rowsOf.get(key) ?? []), at]);
+function showDepartures({ departures }) {
+  if (!departures.rows.length) return show("departures");
+  const reason = ({ text, is_failover, share, services }) =>
+    element("div", {}, is_failover ? mark("degraded", percent(share)) : element("b", {}, percent(share)), ` ${text} `, element("small", {}, services));
+  const rows = departures.rows.map(({ cluster, rate, share, reasons, more: further }) => {
+    const why = element("div", {}, reasons.map(reason), further ? element("small", {}, plural(further, "further reason")) : null);
+    return element("tr", {}, cell(cluster, "whole"), cell(perSecond(rate), "number"), cell(percent(share), "number"), cell(why, "whole"));
   });
-  const height = rows.length * ROW_PX;
-  const curves = svg("svg", { viewBox: `0 0 100 ${height}`, height, preserveAspectRatio: "none", "aria-hidden": true });
-  const nodes = element("div", { className: "nodes" });
-  for (const [key, own] of rowsOf) {
-    const [[name, cluster], place] = [JSON.parse(key), own[(own.length - 1) >> 1]];
-    const isFailing = isRight && own.some((at) => rows[at].figures.health === "failing");
-    const texts = [element("span", {}, name), element("small", {}, cluster)];
-    const node = element("div", { className: `node ${isFailing ? "failing" : ""}`, title: `${name} in ${cluster}` }, texts);
-    nodes.append(styled(node, { top: `${place * ROW_PX}px` }));
-    for (const at of own) {
-      const [from, to] = (isRight ? [at, place] : [place, at]).map((row) => (row + 0.5) * ROW_PX);
-      const { health, rate } = rows[at].figures;
-      curves.append(svg("path", { d: `M0 ${from} C50 ${from} 50 ${to} 100 ${to}`, class: health, "stroke-width": 1 + Math.round(Math.log10(1 + rate)) }));
-    }
-  }
-  return [nodes, curves];
+
+  const columns = [["Cluster of the callers", "name"], ["Calls", "number tight"], ["Leaving", "number tight"], ["Why"]];
+  show("departures", element("h3", {}, `Calls${openedName()} that leave their cluster`), table(columns, rows), more(departures));
 }
 
 function showLinks({ clusters, links, has_matrix }) {
@@ -113,8 +104,8 @@ function showLinks({ clusters, links, has_matrix }) {
 function showRisks(risks) {
   if (risks.unavailable) return show("risks", note(risks.unavailable));
   if (!risks.rows.length) return show("risks", note("The services above have another place with enough pods."));
-  const rows = risks.rows.map(({ cluster, service, risk, why }) => element("tr", {}, cell(cluster), cell(service), cell(mark("degraded", risk)), cell(why)));
-  show("risks", table([["Cluster"], ["Service"], ["Would have"], ["Why", "wide"]], rows), more(risks));
+  const rows = risks.rows.map(({ cluster, service, risk, why }) => element("tr", {}, cell(cluster), cell(service), cell(mark("degraded", risk), "whole"), cell(why, "whole")));
+  show("risks", table([["Cluster"], ["Service"], ["Would have"], ["Why", "half"]], rows), more(risks));
 }
 
 function showEvents({ events }) {
@@ -165,17 +156,25 @@ function drillState({ is_running, lines, result }) {
 
 // Requests
 
+const query = () => String(new URLSearchParams({ filter: byId("filter").value, ...JSON.parse(opened || "{}") }));
+
 async function refresh() {
-  const filter = byId("filter").value;
+  const asked = query();
   try {
-    const response = await fetch(`picture?${new URLSearchParams({ filter })}`);
+    const response = await fetch(`picture?${asked}`);
     if (!response.ok) throw new Error(await response.text());
     const picture = await response.json();
-    if (filter !== byId("filter").value) return;
-    [showSummary, showMap, showCharts, showServices, showCalls, showLinks, showEvents, showSplits, showDrill].forEach((part) => part(picture));
+    if (asked !== query() || isPointerDown) return;
+    const parts = [showSummary, showMap, showCharts, showServices, showGraph, showOpened, showDepartures, showLinks, showEvents, showSplits, showDrill];
+    parts.forEach((part) => part(picture, opened));
   } catch (error) {
     setSummary("failing", `This page is out of date. Is tombolo still running? (${error.message})`);
   }
+}
+
+function open(value) {
+  opened = value;
+  refresh();
 }
 
 async function refreshRisks() {
@@ -223,12 +222,19 @@ form.addEventListener("submit", (event) => {
 });
 byId("confirm").addEventListener("close", () => byId("confirm").returnValue === "start" && post("drill", wantedDrill()));
 byId("stop").addEventListener("click", () => post("drill/stop", {}));
-byId("filter").addEventListener("input", refresh);
+byId("filter").addEventListener("input", () => open(""));
+byId("calls").addEventListener("click", ({ target }) => {
+  const value = target.closest("button")?.value;
+  if (value) open(value === opened ? "" : value);
+});
+for (const type of ["pointerdown", "pointerup", "pointercancel", "contextmenu"]) {
+  document.addEventListener(type, ({ target }) => (isPointerDown = type === "pointerdown" && Boolean(target.closest("button"))));
+}
 byId("services").addEventListener("click", ({ target }) => {
   if (!target.matches("button")) return;
   byId("filter").value = byId("filter").value === target.value ? "" : target.value;
   form.elements.service.value = target.value;
-  refresh();
+  open("");
 });
 document.addEventListener("keydown", (event) => {
   if (event.key !== "/" || event.target.matches("input, select")) return;

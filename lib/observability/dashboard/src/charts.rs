@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::history::{EdgeTraffic, State};
+use crate::state::{EdgeTraffic, State};
 
 /// The time that the charts show.
 const SPAN: Duration = Duration::from_secs(300);

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::history::{EdgeTraffic, State};
+use crate::state::{EdgeTraffic, State};
 
 /// The share of failed calls from which something counts as failing.
 const FAILING: f64 = 0.05;

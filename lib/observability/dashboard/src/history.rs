@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
 use tombolo_clusterset::mesh::edges::{Edge, Traffic};
 use tombolo_clusterset::{ClusterId, ServiceKey};
-use tombolo_observability::report::{Endpoints, LinkReport, Report, Split};
+use tombolo_observability::report::{LinkReport, Report};
 
 use crate::Answer;
+use crate::reasons::MovedCalls;
+use crate::state::{Event, State, calls};
 
 /// Most events that are kept.
 const EVENTS_MAX: usize = 100;
@@ -19,60 +20,6 @@ const CALLS_MIN: u64 = 3;
 /// A cluster has all calls from this share on, and has lost a part below the second one. In percent.
 const WHOLE_PERCENT: u64 = 95;
 const PART_PERCENT: u64 = 85;
-
-/// Something that has changed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Event {
-    /// Milliseconds since the Unix epoch.
-    pub(crate) unix_ms: u64,
-    /// `failover`, `link-lost` or `link-up`.
-    pub(crate) kind: &'static str,
-    pub(crate) text: String,
-}
-
-/// The traffic on an edge, from all processes.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct EdgeTraffic {
-    /// Since the processes began.
-    pub(crate) total: Traffic,
-    /// Within the window.
-    pub(crate) recent: Traffic,
-    /// Calls per second within the window.
-    pub(crate) rate: f64,
-}
-
-impl EdgeTraffic {
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.total.add(&other.total);
-        self.recent.add(&other.recent);
-        self.rate += other.rate;
-    }
-
-    /// The share of the recent calls that failed. None without recent calls.
-    pub(crate) fn error_share(&self) -> Option<f64> {
-        let calls = calls(&self.recent);
-        (calls > 0).then(|| self.recent.errors as f64 / calls as f64)
-    }
-}
-
-/// The clusterset at one moment.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct State {
-    /// Each cluster, and whether one of its processes answers.
-    pub(crate) clusters: BTreeMap<ClusterId, bool>,
-    pub(crate) links: BTreeMap<(ClusterId, ClusterId), LinkReport>,
-    pub(crate) services: BTreeMap<ServiceKey, BTreeMap<ClusterId, Endpoints>>,
-    /// The accepted share of each cluster that does not accept all its calls, in percent.
-    pub(crate) drained: BTreeMap<ClusterId, u8>,
-    pub(crate) splits: BTreeMap<(ClusterId, String), Split>,
-    pub(crate) edges: BTreeMap<Edge, EdgeTraffic>,
-    /// The newest first.
-    pub(crate) events: VecDeque<Event>,
-    /// What is missing, each as a sentence.
-    pub(crate) gaps: Vec<String>,
-    /// Whether a process has been watched for less than the window. A service without calls may then be busy.
-    pub(crate) is_measuring: bool,
-}
 
 /// The answers of one process.
 #[derive(Debug)]
@@ -102,10 +49,6 @@ pub(crate) struct History {
     sources: BTreeMap<String, Source>,
     serving: BTreeMap<Calling, Serving>,
     pub(crate) state: State,
-}
-
-pub(crate) fn calls(traffic: &Traffic) -> u64 {
-    traffic.requests.saturating_add(traffic.connections)
 }
 
 impl History {
@@ -281,18 +224,22 @@ impl Serving {
         let is_complete = kept == 0 && received > all / 2;
         let is_partial = self.was_whole && 100 * kept < PART_PERCENT * all;
 
+        let (from, caller, service) = calling;
+        let moved = MovedCalls {
+            service,
+            from,
+            origin: &self.cluster,
+            receiver,
+        };
         let reason = if is_complete {
-            let reason = reason_to_leave(state, calling, &self.cluster);
-            reason
-                .or_else(|| reason_to_spill(state, calling, &self.cluster, receiver))
-                .unwrap_or_default()
-        } else if is_partial && reason_to_leave(state, calling, &self.cluster).is_none() {
-            reason_to_spill(state, calling, &self.cluster, receiver)?
+            moved.reason(state)
+        } else if is_partial && moved.reason_to_leave(state).is_none() {
+            Some(moved.reason_to_spill(state)?)
         } else {
             return None;
         };
 
-        let (from, caller, service) = calling;
+        let reason = reason.map(|reason| format!(" {reason}")).unwrap_or_default();
         let caller = if caller.is_empty() { "clients" } else { caller };
         let calls = if is_complete { "Calls" } else { "Some calls" };
         let text = format!(
@@ -306,59 +253,6 @@ impl Serving {
         }
         Some(text)
     }
-}
-
-/// A further sentence about why all calls leave `cluster`.
-fn reason_to_leave(state: &State, (from, _, service): &Calling, cluster: &ClusterId) -> Option<String> {
-    let link = state.links.get(&(from.clone(), cluster.clone()));
-
-    if state.drained.contains_key(cluster) {
-        Some(format!(" The cluster {cluster} is drained."))
-    } else if let Some(link) = link.filter(|link| link.state != "up") {
-        Some(format!(" The link to {cluster} is {}.", link.state))
-    } else {
-        let endpoints = state.services.get(service)?.get(cluster)?;
-        (endpoints.ready == 0).then(|| format!(" No pod is ready in {cluster}."))
-    }
-}
-
-/// The same for a cluster that may keep a part of its calls.
-fn reason_to_spill(
-    state: &State,
-    calling: &Calling,
-    cluster: &ClusterId,
-    receiver: &ClusterId,
-) -> Option<String> {
-    let (.., service) = calling;
-    let endpoints = state
-        .services
-        .get(service)
-        .and_then(|clusters| clusters.get(cluster));
-    if let Some(Endpoints { ready, all }) = endpoints.filter(|endpoints| 2 * endpoints.ready < endpoints.all)
-    {
-        return Some(format!(" Only {ready} of {all} pods are ready in {cluster}."));
-    }
-
-    let here = success_percent(state, calling, cluster).filter(|percent| *percent < 100)?;
-    let there = success_percent(state, calling, receiver)?;
-    Some(format!(
-        " Calls to {cluster} failed or timed out: {here}% have succeeded there, and {there}% in {receiver}."
-    ))
-}
-
-/// The success rate of the recent calls that have gone to `cluster` from the cluster of a caller. None without calls.
-fn success_percent(state: &State, (from, _, service): &Calling, cluster: &ClusterId) -> Option<u64> {
-    let mut recent = Traffic::default();
-    for (edge, seen) in &state.edges {
-        if edge.from == *from && edge.service == *service && edge.to.as_ref() == Some(cluster) {
-            recent.add(&seen.recent);
-        }
-    }
-
-    calls(&recent)
-        .saturating_sub(recent.errors)
-        .saturating_mul(100)
-        .checked_div(calls(&recent))
 }
 
 fn link_events(
@@ -379,8 +273,10 @@ fn link_events(
 #[cfg(test)]
 pub(crate) mod tests {
     use tombolo_clusterset::mesh::edges::Security;
+    use tombolo_observability::report::Endpoints;
 
     use super::*;
+    use crate::state::EdgeTraffic;
 
     pub(crate) fn edge(service: &str, to: &str) -> Edge {
         Edge {

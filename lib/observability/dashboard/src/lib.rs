@@ -1,21 +1,24 @@
 //! The dashboard. It asks the processes of a clusterset for their reports, and more often while a browser shows it.
 //!
 //! ```text
-//! processes ── reports ──▶ history, charts ──▶ picture, map ── JSON ──▶ page (assets/)
-//!                                              drill ◀── POST ─────────┘
+//! processes ── reports ──▶ history ──▶ state, charts ──▶ picture, map, departures ── JSON ──▶ page (assets/)
+//!                                                        drill ◀── POST ─────────────────────┘
 //! ```
 //! Only `server` and `drill` do I/O.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod charts;
+mod departures;
 mod drill;
 mod guard;
 mod health;
 mod history;
 mod map;
 mod picture;
+mod reasons;
 mod risks;
 mod server;
+mod state;
 
 use std::ffi::OsString;
 use std::fmt::Debug;

@@ -6,7 +6,7 @@ use serde::Serialize;
 use tombolo_clusterset::ClusterId;
 
 use crate::health::Health;
-use crate::history::{EdgeTraffic, State};
+use crate::state::{EdgeTraffic, State};
 
 /// Most clusters on the map. Those that need attention are kept first.
 const CLUSTERS_MAX: usize = 40;

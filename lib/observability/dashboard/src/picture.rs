@@ -2,22 +2,48 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::vec;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tombolo_clusterset::mesh::edges::Edge;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_observability::report::{Endpoints, Split};
 
+use crate::departures;
 use crate::health::Health;
-use crate::history::{EdgeTraffic, State, calls};
 use crate::map::Map;
+use crate::state::{EdgeTraffic, State, calls};
 
 /// Rows of each list. The filter finds the others.
 const ROWS_MAX: usize = 25;
 
+/// Most edges of the graph of services. A reader cannot follow more.
+const GRAPH_EDGES_MAX: usize = 120;
+
 /// Most clusters whose links are all shown. Of more clusters, only the links with a problem are.
 const MATRIX_MAX: usize = 6;
+
+/// What the reader wants to see.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct PageQuery {
+    /// A part of the name of a service, a caller or its cluster.
+    pub(crate) filter: String,
+    /// The ends of the edge that the reader has opened. A node has only one of them.
+    caller: Option<String>,
+    service: Option<String>,
+}
+
+impl PageQuery {
+    fn has_opened(&self, edge: &Edge) -> bool {
+        self.caller.as_ref().is_none_or(|caller| *caller == edge.caller)
+            && self
+                .service
+                .as_ref()
+                .is_none_or(|service| *service == edge.service.to_string())
+    }
+}
 
 /// The figures of an edge or a service.
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -59,9 +85,9 @@ impl Figures {
     }
 }
 
-/// The rows that contain `filter`, and the counts of all.
-pub(crate) fn picture(state: &State, filter: &str) -> Value {
-    let filter = filter.trim().to_lowercase();
+/// The rows that `query` asks for, and the counts of all.
+pub(crate) fn picture(state: &State, query: &PageQuery) -> Value {
+    let filter = query.filter.trim().to_lowercase();
     let is_wanted = |text: &dyn ToString| text.to_string().to_lowercase().contains(&filter);
     let services = services(state);
     let count = |health| {
@@ -72,9 +98,19 @@ pub(crate) fn picture(state: &State, filter: &str) -> Value {
     };
     let wanted = services.iter().filter(|(service, ..)| is_wanted(service));
     let rows = wanted.map(|(service, figures, clusters)| json!({ "service": service, "figures": figures, "clusters": clusters }));
-    let edges = edges(state)
-        .into_iter()
-        .filter(|(edge, _)| is_wanted(&edge.service) || is_wanted(&edge.caller) || is_wanted(&edge.from));
+    let wanted_edges: Vec<_> = (state.edges.iter())
+        .filter(|(edge, _)| is_wanted(&edge.service) || is_wanted(&edge.caller) || is_wanted(&edge.from))
+        .collect();
+    let opened = || {
+        wanted_edges
+            .iter()
+            .copied()
+            .filter(|(edge, _)| query.has_opened(edge))
+    };
+    let graph = ranked(state, wanted_edges.iter().copied(), |edge| {
+        (&edge.caller, &edge.service)
+    });
+    let edges = ranked(state, opened(), without_rule);
     let splits = state.splits.iter().filter(|((_, route), split)| {
         is_wanted(route) || split.backends.iter().any(|one| is_wanted(&one.service))
     });
@@ -97,6 +133,8 @@ pub(crate) fn picture(state: &State, filter: &str) -> Value {
         "has_matrix": has_matrix,
         "links": limited(links, MATRIX_MAX * MATRIX_MAX, link),
         "services": limited(rows, ROWS_MAX, |row| row),
+        "graph": limited(graph, GRAPH_EDGES_MAX, |((caller, service), figures)| json!({ "caller": caller, "service": service, "figures": figures })),
+        "departures": limited(departures::of(state, opened()).into_iter(), ROWS_MAX, |row| json!(row)),
         "edges": limited(edges, ROWS_MAX, |(edge, figures)| json!({ "edge": edge, "figures": figures })),
         "splits": limited(splits, ROWS_MAX, |((from, _), split)| shares(state, from, split)),
         "events": state.events,
@@ -148,23 +186,31 @@ fn services(state: &State) -> Vec<(&ServiceKey, Figures, BTreeMap<ClusterId, End
     rows
 }
 
-/// The edges. Those that differ only in their rule are added up.
-fn edges(state: &State) -> Vec<(Edge, Figures)> {
-    let mut sums: BTreeMap<Edge, EdgeTraffic> = BTreeMap::new();
-    for (edge, seen) in &state.edges {
-        let edge = Edge {
-            route: String::new(),
-            subset: String::new(),
-            ..edge.clone()
-        };
-        sums.entry(edge).or_default().add(seen);
+/// Adds up the edges with the same `key`. Those that need attention come first.
+fn ranked<'s, K: Ord>(
+    state: &State,
+    edges: impl Iterator<Item = (&'s Edge, &'s EdgeTraffic)>,
+    key: impl Fn(&'s Edge) -> K,
+) -> vec::IntoIter<(K, Figures)> {
+    let mut sums: BTreeMap<K, EdgeTraffic> = BTreeMap::new();
+    for (edge, seen) in edges {
+        sums.entry(key(edge)).or_default().add(seen);
     }
+
     let mut rows: Vec<_> = sums
         .into_iter()
-        .map(|(edge, seen)| (edge, Figures::of(&seen, state)))
+        .map(|(key, seen)| (key, Figures::of(&seen, state)))
         .collect();
     rows.sort_by(|(_, a), (_, b)| a.rank(b));
-    rows
+    rows.into_iter()
+}
+
+fn without_rule(edge: &Edge) -> Edge {
+    Edge {
+        route: String::new(),
+        subset: String::new(),
+        ..edge.clone()
+    }
 }
 
 /// The intended and the actual share of each backend of a rule in `from`. Without recent requests, all requests count.
@@ -198,6 +244,42 @@ mod tests {
     use super::*;
     use crate::history::tests::{edge, seen};
 
+    fn filtered(filter: &str) -> PageQuery {
+        PageQuery {
+            filter: filter.to_owned(),
+            ..PageQuery::default()
+        }
+    }
+
+    #[test]
+    fn the_graph_has_one_edge_for_each_caller_and_service_and_opens_its_rows() {
+        let mut state = State::default();
+        for (service, to, requests) in [
+            ("shop/cart", "east", 30),
+            ("shop/cart", "west", 10),
+            ("shop/pay", "west", 1),
+        ] {
+            state.edges.insert(edge(service, to), seen(requests, 0));
+        }
+        let query = PageQuery {
+            caller: Some("shop/web".to_owned()),
+            service: Some("shop/cart".to_owned()),
+            ..PageQuery::default()
+        };
+
+        let all = picture(&state, &query);
+        let column = |list: &str, field: &str| {
+            let rows = all[list]["rows"].as_array().unwrap().iter();
+            rows.map(|row| row.pointer(field).cloned())
+                .collect::<Option<Value>>()
+                .unwrap()
+        };
+        assert_eq!(column("graph", "/service"), json!(["shop/cart", "shop/pay"]));
+        assert_eq!(column("graph", "/figures/rate"), json!([40.0, 1.0]));
+        assert_eq!(column("edges", "/edge/to"), json!(["east", "west"]));
+        assert_eq!(column("departures", "/share"), json!([0.25]));
+    }
+
     #[test]
     fn failing_services_come_first_among_many() {
         let mut state = State::default();
@@ -216,7 +298,7 @@ mod tests {
         ] {
             state.edges.insert(edge(service, "west"), seen(requests, errors));
         }
-        let all = picture(&state, "");
+        let all = picture(&state, &filtered(""));
         let first: Vec<_> = (0..5)
             .map(|at| all["services"]["rows"][at]["service"].clone())
             .collect();
@@ -229,7 +311,7 @@ mod tests {
             (&json!(2), &json!(975))
         );
         assert_eq!(
-            picture(&state, " S99 ")["services"]["rows"]
+            picture(&state, &filtered(" S99 "))["services"]["rows"]
                 .as_array()
                 .unwrap()
                 .len(),
@@ -249,7 +331,7 @@ mod tests {
                 ..State::default()
             };
             assert_eq!(
-                picture(&state, "")["services"]["rows"][0]["figures"]["health"],
+                picture(&state, &filtered(""))["services"]["rows"][0]["figures"]["health"],
                 health
             );
         }

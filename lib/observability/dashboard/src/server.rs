@@ -12,7 +12,6 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Json, Router};
 use data_encoding::HEXLOWER;
-use serde::Deserialize;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, MutexGuard};
@@ -21,7 +20,7 @@ use tombolo_daemon::seam::clock::unix_ms;
 use crate::charts::Charts;
 use crate::drill::{self, Drills};
 use crate::history::History;
-use crate::picture::picture;
+use crate::picture::{PageQuery, picture};
 use crate::risks::{self, RiskItem};
 use crate::{Clusterset, guard};
 
@@ -70,12 +69,6 @@ struct Observed {
     history: History,
     charts: Charts,
     updated: Option<Instant>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct PageQuery {
-    filter: String,
 }
 
 impl Page {
@@ -187,6 +180,8 @@ impl Shared {
             (&Method::GET, "/page.css") => file("css", include_str!("../assets/page.css")),
             (&Method::GET, "/page.js") => file("javascript", include_str!("../assets/page.js")),
             (&Method::GET, "/elements.js") => file("javascript", include_str!("../assets/elements.js")),
+            (&Method::GET, "/graph.js") => file("javascript", include_str!("../assets/graph.js")),
+            (&Method::GET, "/layout.js") => file("javascript", include_str!("../assets/layout.js")),
             (&Method::GET, "/map.js") => file("javascript", include_str!("../assets/map.js")),
             (&Method::GET, "/charts.js") => file("javascript", include_str!("../assets/charts.js")),
             (&Method::GET, "/picture") => self.picture(&Query::try_from_uri(uri).unwrap_or_default()).await,
@@ -206,7 +201,7 @@ impl Shared {
     async fn picture(&self, Query(wanted): &Query<PageQuery>) -> Response {
         let window = self.clusterset.window();
         let observed = self.observe(window / POLLS_PER_WINDOW).await;
-        let mut picture = picture(&observed.history.state, &wanted.filter);
+        let mut picture = picture(&observed.history.state, wanted);
         picture["charts"] = observed.charts.json(Instant::now());
         picture["window_seconds"] = json!(window.as_secs());
         picture["drill"] =

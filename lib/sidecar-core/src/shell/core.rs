@@ -22,7 +22,7 @@ use tombolo_pool::links::LinkSettings;
 use tombolo_pool::{Dialler, Pool};
 use tombolo_proxy::listen::{self, Statuses};
 use tombolo_proxy::outbound::{self, Outbound};
-use tombolo_proxy::upstream::{Links, OwnConnections, Settings};
+use tombolo_proxy::upstream::{OwnConnections, Settings};
 use tombolo_traffic::gateway::report::{GATEWAYS_PATH, GatewayReport};
 use tombolo_tunnel::{
     Endpoint, EndpointConfig, LocalIdentity, LocalIdentityError, Metrics as TunnelMetrics, NoFlows,

@@ -88,6 +88,12 @@ impl Browser {
         });
     }
 
+    /// Clicks the first element of `selector`, when there is one.
+    pub(super) fn click(&self, selector: &str) {
+        self.wait_for(selector, "");
+        self.run(&format!("document.querySelector({}).click()", json!(selector)));
+    }
+
     /// Presses one key after the other.
     pub(super) fn press(&self, keys: &str) {
         let actions = keys
@@ -116,6 +122,8 @@ impl Browser {
             json!([]),
             "{name}: texts overlap"
         );
+        let cut = "return [...document.querySelectorAll('td.whole')].filter((cell) => cell.scrollWidth > cell.clientWidth).length";
+        assert_eq!(self.run(cut), 0, "{name}: reasons are cut");
         let widths = self.run("return [innerWidth, document.documentElement.scrollWidth <= innerWidth]");
         assert_eq!(widths, json!([1280, true]), "{name}: the page fits the window");
     }

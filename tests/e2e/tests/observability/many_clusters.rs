@@ -91,8 +91,10 @@ fn the_map_shows_losses_and_drains_without_overlaps() {
         for text in ["unreachable", "draining, accepts 40 %", "drained"] {
             browser.wait_for("#map", text);
         }
-        browser.wait_for("#calls", "req/s");
-        browser.wait_for("#calls", MARKUP);
+        browser.wait_for("#graph", MARKUP);
+        browser.click(".edge");
+        browser.wait_for("#opened", "req/s");
+        browser.wait_for("#opened", MARKUP);
         browser.wait_for("#risks", MARKUP);
         assert_eq!(
             browser.run("return document.querySelectorAll('#map .label').length"),

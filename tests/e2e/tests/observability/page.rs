@@ -143,7 +143,16 @@ fn a_browser_shows_failures_and_runs_a_drill() {
     ];
     with_traffic(&calls, || {
         browser.wait_for("#summary", "No problems: 7 services in 3 clusters");
-        browser.wait_for("#calls", "req/s");
+        browser.click(".edge[title^='shop/client calls shop/front:']");
+        browser.wait_for(
+            "#opened tbody",
+            &format!("shop/client\t{AKS}\tshop/front\t{EKS}\tv1"),
+        );
+        browser.wait_for(
+            "#departures",
+            &format!("100 % The service does not run in {AKS}."),
+        );
+        browser.click("#opened button");
         browser.wait_for("#splits", "90 %");
         a_failover_appears(clusterset, &browser);
         a_drill_runs_by_keyboard(&browser);
@@ -161,6 +170,7 @@ fn a_failover_appears(clusterset: &Clusterset, browser: &Browser) {
     clusterset.apply(GKE, "checkout", &manifests.replace("ready: true", "ready: false"));
     browser.wait_for("#events", "shop/checkout");
     browser.wait_for("#summary", "1 service degraded");
+    browser.wait_for("#departures", &format!("No pod is ready in {GKE}."));
     clusterset.apply(GKE, "checkout", &manifests);
     browser.wait_for("#summary", "No problems");
 }
