@@ -1,14 +1,23 @@
-//! Decides when to ping the tunnels to one peer, and what their silence means. A peer is a sidecar, or all
-//! gateways of a cluster.
+//! The link monitor: decides when to ping the tunnels to one peer, and what their silence means. A peer is a sidecar, or all
+//! gateways of a cluster. A *replica* is one of its processes.
 //!
-//! - Each replica gets *probes* in one tunnel. They are fast only while this side waits for an answer.
-//! - A lost packet stalls a whole TCP tunnel, so probes take one without flows.
-//! - Any other tunnel gets a ping if there is a doubt about it or about the probes, and rarely while it is idle.
-//! - A *gap* is a time in which a replica is down and silent. Its other TCP tunnels send nothing then, so
-//!   they work at once afterwards. A held tunnel gets a ping when the kernel's keepalive shows that it works.
-//! - Silence counts only while a ping is unanswered.
+//! **Problem.** New calls must leave a lost cluster within a second. But one lost packet silences a TCP tunnel too, and pings at that
+//! rate would cost gigabytes on an idle link.
 //!
-//! The tests are those of `tombolo_pool::links`, because probes and dials work together.
+//! **Rule.**
+//!
+//! - Each replica gets regular pings, its *probes*, in one tunnel. That is one without flows, so that a lost probe delays no call.
+//! - Probes are fast only while this side waits for an answer. Silence counts only while a ping is unanswered.
+//! - Other tunnels get a ping when their own answer is overdue, or to confirm the silence of the probes.
+//! - If only one tunnel is silent, new flows avoid that tunnel. If all are, the replica becomes *suspect* and then *down*.
+//! - A *gap* is a time in which a replica is down and silent. Its other TCP tunnels are *held*: they send nothing, so that the kernel
+//!   starts no backoff. A held tunnel gets a ping when the kernel's keepalive shows that it works.
+//!
+//! **Example.** An idle link has one probe a second. The network fails, and a call sends its request. No answer comes, so probes
+//! follow every 100 ms, and a second tunnel gets a ping. After about 300 ms of silence in both, the replica is suspect, and new calls
+//! go to another cluster. It is down 700 ms later. If the second tunnel had answered, only the first one would have lost its new flows.
+//!
+//! `docs/internals/timers.md` lists all times. The tests are those of `tombolo_pool::links`, because probes and dials work together.
 
 mod path;
 mod replica;
@@ -160,10 +169,13 @@ impl Monitor {
         let elapsed = now.saturating_duration_since(self.last_tick);
         self.last_tick = now;
 
-        self.clock += match self.is_idle {
-            true => elapsed,
-            false => elapsed.min(TICK_INTERVALS_MAX * self.profile.ping_interval),
-        };
+        if self.is_idle {
+            self.clock += elapsed;
+            return;
+        }
+
+        // A late tick shows that this process was paused. That time must not count as silence of the peer.
+        self.clock += elapsed.min(TICK_INTERVALS_MAX * self.profile.ping_interval);
     }
 
     fn next_probe_in(&self) -> Option<Duration> {

@@ -23,8 +23,7 @@ pub type Member = (ClusterId, IpAddr, u16);
 /// An endpoint does clearly worse than its neighbours if its run of failures would be so unlikely among equals.
 const CHANCE_MAX: f64 = 1e-4;
 
-/// Endpoints followed per group: the bound of one Service's slices that is worth judging one by one (250,000 endpoints in
-/// 10,000 services is 25 on average). Members beyond it are never ejected.
+/// Most endpoints of one service port that are judged. Further ones are never ejected. The largest clusterset has 25 on average.
 pub const MEMBERS_MAX: usize = 5_000;
 
 /// Parts of the sliding window: it forgets in steps of a tenth.
@@ -299,7 +298,7 @@ impl Health {
     }
 
     fn eject(&mut self, policy: &OutlierPolicy, now: Instant) -> Instant {
-        // Well for as long as the longest ejection: the past is forgiven.
+        // An endpoint that has stayed in for as long as the longest ejection begins with the shortest one again.
         let forgiven = self
             .readmitted_at
             .is_none_or(|at| now.saturating_duration_since(at) >= policy.ejection_max);

@@ -69,7 +69,7 @@ impl GradualFailback {
         })
     }
 
-    /// None unless the cluster is away or returning. One pod cannot return as fewer.
+    /// None unless the cluster is away or returning. A cluster that had one pod needs no gradual failback, so it has none either.
     #[must_use]
     pub fn outage(self) -> Option<Outage> {
         Some(Outage {
@@ -91,7 +91,7 @@ impl GradualFailback {
             earlier: Some(earlier),
             since_ms: now_ms,
         };
-        // A rollout may have added a quarter.
+        // The earlier size may include the surge of a rollout, so three quarters of it count as the full size.
         let is_smaller = |earlier: usize| 4 * ready < 3 * earlier && seen.ready_elsewhere > 0;
 
         Self(match self.0 {

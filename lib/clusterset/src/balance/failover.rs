@@ -50,10 +50,10 @@ const LATE_FACTOR: f64 = 1.5;
 /// So many late calls in a row show a queue. A queue delays every call, and a slow route only some.
 const QUEUE_RUN: u32 = 5;
 
-/// A failure takes so much from a window. An answer adds 1, unless the cluster is under pressure.
+/// A failure takes so much from a window. An answer adds 1, unless the cluster queues calls or is clearly worse than another.
 const CUT: f64 = 0.5;
 
-/// A window under pressure still grows while fewer than about this share of its calls fail needlessly.
+/// The window of such a cluster still grows slowly, while it fails at most about this share of the calls more than the best other one.
 const TOLERATED_FAILURES: f64 = 0.1;
 
 /// A planned cluster loses its window when that is so many times the open calls of the caller.
@@ -70,7 +70,7 @@ const LATENCY_MEMORY: f64 = 1000.0;
 pub struct Failover {
     /// In the order of preference.
     clusters: Vec<Cluster>,
-    /// The open calls to clusters that are no places now. They count again if their cluster returns.
+    /// The open calls to clusters that have left the plan. They count again if their cluster returns.
     open_elsewhere: Vec<(ClusterId, u32)>,
     /// The mean latency of answers while no planned cluster has a window, in seconds.
     usual_latency: f64,
@@ -184,7 +184,8 @@ impl Failover {
         let is_served = result.end.is_success() || (place.is_planned && result.end.is_rejection());
         let all_open = f64::from(self.clusters.iter().map(|one| one.open).sum::<u32>().max(1));
 
-        // During a failover, a standing queue would become usual. Only a new caller must learn then.
+        // The usual latency stays fixed during a failover. Otherwise a lasting queue would raise it, and no call would look late.
+        // A new caller has no usual latency yet, so it learns from its first answers anyway.
         if is_served && (self.answers < MEMORY || !self.is_failing_over()) {
             self.answers += 1.0;
             self.usual_latency +=
@@ -229,7 +230,8 @@ impl Failover {
         let best = best.map_or(0.0, |best| 1.0 - best.failure_rate());
         let cluster = &mut self.clusters[at];
 
-        // The weights `best` and `1 - best` cancel the failures that the best other cluster has too.
+        // Failures that happen everywhere must not close the window. If the best other cluster serves 70 %, a failure counts
+        // 0.7 and an answer 0.3. So the window stays as it is while this cluster serves 70 % too.
         match (is_served, is_worse) {
             (false, false) => {}
             (false, true) => cluster.shrink(CUT * best),
@@ -264,8 +266,8 @@ impl Failover {
         })
     }
 
-    /// The clusters that may take calls of `cluster`, and are not clearly worse. One that serves next to nothing gains no call, and its
-    /// 404 could do more harm than a failure.
+    /// The clusters that may take calls of `cluster`, and are not clearly worse. A cluster that serves almost no call is left out,
+    /// because a move gains nothing, and a client may take its 404 for the truth.
     fn alternatives<'f>(&'f self, cluster: &'f Cluster) -> impl Iterator<Item = &'f Cluster> {
         self.others(cluster)
             .filter(|other| other.success_rate > CLEAR_GAP && !other.is_clearly_below(cluster.success_rate))
@@ -358,7 +360,8 @@ impl Cluster {
         }
     }
 
-    /// An error changes nothing. The way to a standby makes all quick calls late, so errors would close its window without a queue.
+    /// Only a timeout in a queue shrinks the window of a standby. Other errors do not: its distance can make every quick call look
+    /// late, so errors would close the window although nothing queues.
     fn adjust_as_standby(&mut self, end: CallEnd, has_queued: bool) {
         // Below one call, each step is a part of the window.
         let step = self.window.min(1.0);
@@ -374,7 +377,7 @@ impl Cluster {
         }
     }
 
-    /// The part of the window that is not in use goes first.
+    /// The window first falls to the open calls. Otherwise a large window would need many failures before it limits anything.
     fn shrink(&mut self, by: f64) {
         self.window = (self.window.min(self.open.into()) - by).max(PROBE_SHARE * self.size);
     }

@@ -1,4 +1,4 @@
-//! Selects the endpoint for a new flow: locality failover with gradual spill.
+//! Makes the plan: the share of the flows that each cluster gets, and the order in which endpoints are tried.
 //!
 //! [`plan`] sorts the endpoints of a service port into tiers. It runs when the snapshot, a link or an ejection changes.
 //! [`draw`] picks from the finished plan for each flow.
@@ -248,11 +248,11 @@ pub fn plan_in(
         let own = id == &snapshot.cluster;
         let endpoints = each_once(imported.endpoints(port, family));
         let counts = Counts::of(endpoints.values().copied());
-        let usually_ready = import
-            .history
-            .usually_ready
-            .or(signals.usually_ready)
-            .filter(|_| own);
+        let usually_ready = if own {
+            import.history.usually_ready.or(signals.usually_ready)
+        } else {
+            None
+        };
         if group == 0 && !signals.hidden.contains(id) {
             pools.needed_endpoints = counts.needed(usually_ready, min_ready);
         }
@@ -269,12 +269,11 @@ pub fn plan_in(
             },
             steering: imported.steering,
             ramp: import.history.ramps.get(id).copied(),
-            returned_percent: import
-                .history
-                .returning
-                .get(id)
-                .copied()
-                .filter(|_| fails_back_gradually(&import.spec, port)),
+            returned_percent: if fails_back_gradually(&import.spec, port) {
+                import.history.returning.get(id).copied()
+            } else {
+                None
+            },
         };
         pools.describe(rank, exporter);
         for ((address, number), endpoint) in endpoints {

@@ -273,7 +273,6 @@ fn link_events(
 #[cfg(test)]
 pub(crate) mod tests {
     use tombolo_clusterset::mesh::edges::Security;
-    use tombolo_observability::report::Endpoints;
 
     use super::*;
     use crate::state::EdgeTraffic;

@@ -127,8 +127,11 @@ impl Path {
             self.pinged_at = None;
         }
 
-        let since = self.awaits_since.filter(|_| !self.is_heard);
-        self.awaits_since = sample.awaits_answer.then(|| since.unwrap_or(now));
+        if !sample.awaits_answer {
+            self.awaits_since = None;
+        } else if self.is_heard || self.awaits_since.is_none() {
+            self.awaits_since = Some(now);
+        }
 
         if is_new || (sample.is_refused && !self.is_pinged()) {
             self.ping(now);
@@ -159,7 +162,7 @@ impl Path {
         self.is_tcp() && self.sample.has_flows
     }
 
-    /// Whether its bytes would only start the kernel's backoff. A ping has started it already.
+    /// Whether it must send nothing, so that the kernel starts no backoff. With an unanswered ping, it is too late for that.
     pub(super) fn is_held(&self, is_gap: bool) -> bool {
         is_gap && self.is_tcp() && !self.is_pinged()
     }
@@ -173,7 +176,7 @@ impl Path {
         lacks_answer || self.sample.has_keepalive_answer || is_overdue(self.pinged_at) || is_ending
     }
 
-    /// The dialler's pings usually spare the listener its own.
+    /// The listener waits twice as long as the dialler. So usually only the dialler pings.
     pub(super) fn is_due_for_idle_ping(&self, now: Instant) -> bool {
         let interval = match self.traits.direction {
             Direction::Outbound => IDLE_PING_EVERY,

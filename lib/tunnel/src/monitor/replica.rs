@@ -70,8 +70,10 @@ impl Replica {
 
         for (tunnel, path) in &mut self.paths {
             let sample = sample(*tunnel);
-            // A bypassed tunnel measures its own backoff.
-            if let Some(rtt) = sample.pong.filter(|_| !path.is_bypassed) {
+            // The pong of a stalled tunnel has waited for TCP's backoff, so its time is no round trip.
+            if let Some(rtt) = sample.pong
+                && !path.is_bypassed
+            {
                 self.tracker.on_pong(rtt, now.into_std());
             }
             path.observe(sample, now);
@@ -84,7 +86,7 @@ impl Replica {
         if has_handshake || self.any(|path| path.sample.pong.is_some()) {
             self.bypass_stalled_tunnels();
 
-            // Right after an answer, a ping hardly falls into a gap.
+            // Idle tunnels get their ping right after an answer, because the network is least likely to lose it then.
             for path in self
                 .paths
                 .values_mut()
@@ -164,9 +166,10 @@ impl Replica {
             path.ping(now);
         }
 
-        let Some(asked_at) = self.asked_at().filter(|_| self.is_overdue()) else {
+        let Some(asked_at) = self.asked_at() else { return };
+        if !self.is_overdue() {
             return;
-        };
+        }
 
         // In a gap, a ping would start the backoff of a tunnel whose flows are idle.
         let is_no_gap = cluster_heard_at >= asked_at + self.stall_time();
@@ -195,7 +198,7 @@ impl Replica {
         let around = Signs {
             replica: self.is_alive(),
             cluster: is_cluster_alive,
-            // The port of a retired tunnel closes with it.
+            // A retired tunnel closes its own port, so a refusal there says nothing about the replica.
             replica_refusal: self.any(|path| path.sample.is_refused && !path.sample.is_leaving),
             ..Signs::default()
         };
@@ -271,16 +274,19 @@ impl Replica {
 
     /// Whether the replica stays Up, because no second connection confirms its silence.
     fn has_benefit_of_doubt(&self, are_others_overdue: bool) -> bool {
-        let Some(asked_at) = self.asked_at().filter(|_| self.tracker.state() == LinkState::Up) else {
+        let Some(asked_at) = self.asked_at() else {
             return false;
         };
+        if self.tracker.state() != LinkState::Up {
+            return false;
+        }
 
         let is_overdue = |path: &&Path| !path.is_bypassed && path.silence(self.now) > self.rtt();
         let overdue = || self.paths.values().filter(is_overdue);
         let has_witness = are_others_overdue || overdue().count() > 1;
         let was_repeated = self.now >= asked_at + RTO_MIN + 2 * self.rtt();
 
-        // QUIC has sent several pings by now.
+        // QUIC needs no second tunnel, because it has lost several pings by now and not only one.
         let is_no_accident = overdue().any(|path| !path.is_tcp()) || (has_witness && was_repeated);
         let is_confirmed = is_no_accident && self.silence() >= self.answer_time();
 

@@ -45,3 +45,28 @@ impl Hold {
         self.0.is_held.load(Ordering::SeqCst)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_held_writer_waits_and_is_woken_by_the_release() {
+        let hold = Hold::default();
+        let released = |hold: Hold| poll_fn(move |cx| hold.poll_released(cx));
+        assert!(released(hold.clone()).now_or_never().is_some());
+
+        hold.set(true);
+        let writer = tokio::spawn(released(hold.clone()));
+        tokio::task::yield_now().await;
+        assert!(!writer.is_finished());
+
+        hold.set(false);
+        let woken = tokio::time::timeout(std::time::Duration::from_secs(1), writer);
+        woken.await.unwrap().unwrap();
+    }
+}

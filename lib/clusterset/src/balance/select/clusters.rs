@@ -53,7 +53,7 @@ pub(super) fn shares(offers: &[Offer], needed: Option<usize>) -> Vec<u32> {
     shares
 }
 
-/// Spill stays inside a class: the later classes serve when nothing better is left at all.
+/// Flows spill over only among ranks of one class. A later class gets flows only when the earlier ones have no endpoint.
 fn class(rank: Rank) -> u8 {
     match rank {
         Rank::Node | Rank::Zone | Rank::Region | Rank::Cluster | Rank::Remote(_) => 0,
@@ -83,7 +83,8 @@ fn fill(offers: &[Offer], serves: impl Fn(&Offer) -> bool, needed: Option<usize>
         let of_load = |share: u32| share * load / SHARE_ALL;
         let mut capacity = of_load(of_each.max().unwrap_or(0).min(ramp_share(offers, group, &order)));
 
-        // Flows that fail over must not overload the next group. Its endpoints take as many again as they usually have.
+        // Flows that fail over must not overload the next group. So each of its endpoints takes only as many of them as an
+        // endpoint of the first group usually serves.
         if let Some(needed) = needed
             && offers[group[0]].group > 0
         {

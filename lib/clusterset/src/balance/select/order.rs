@@ -112,7 +112,10 @@ fn by_distance<'a>(
                 .get(id)
                 .is_some_and(|view| view.locality.region == home);
         let distance = Distance {
-            cost: (imported.steering.cost.filter(|_| counts_cost)).unwrap_or(Cost(u64::MAX)),
+            cost: match imported.steering.cost {
+                Some(cost) if counts_cost => cost,
+                _ => Cost(u64::MAX),
+            },
             is_remote: id != &snapshot.cluster,
             rtt_steps: grains(id).map_or(u128::MAX, |rtt| rtt.saturating_sub(nearest) / GRAINS_PER_STEP),
             is_other_region: !same_region,

@@ -110,14 +110,11 @@ impl Pools {
         let (own, others): (Vec<_>, Vec<_>) = self.by_rank.iter().partition(|(rank, _)| rank.is_own());
         let healthy: usize = own.iter().map(|(_, pool)| pool.healthy.len()).sum();
         let total: usize = own.iter().map(|(_, pool)| pool.total).sum();
-        let own_cluster = self.offer(Rank::Cluster, healthy, total);
-        let own_cluster = match self.is_local_first && healthy > 0 {
-            true => Offer {
-                capacity: SHARE_ALL,
-                ..own_cluster
-            },
-            false => own_cluster,
-        };
+        let mut own_cluster = self.offer(Rank::Cluster, healthy, total);
+        if self.is_local_first && healthy > 0 {
+            own_cluster.capacity = SHARE_ALL;
+        }
+
         let others = others
             .into_iter()
             .map(|(rank, pool)| self.offer(*rank, pool.healthy.len(), pool.total));

@@ -1,4 +1,4 @@
-//! Decides whether a step harms callers, or fails to move them.
+//! Decides whether a step harms callers, by the [judge](crate::operations::evidence), or fails to move them.
 //!
 //! Every broker must come to the same result, so there are only whole numbers here.
 
@@ -85,7 +85,11 @@ pub(super) fn unproven(drain: &Drain) -> BTreeSet<ServiceKey> {
     let [baseline, .., last] = drain.tallies.as_slice() else {
         return BTreeSet::new();
     };
-    let step = current_move(drain).filter(|_| drain.schedule.rules >= Rules::MovedCalls);
+    let step = if drain.schedule.rules >= Rules::MovedCalls {
+        current_move(drain)
+    } else {
+        None
+    };
 
     let is_unproven = |service: &&ServiceKey| {
         let now = last.services.get(*service).copied().unwrap_or_default();

@@ -11,7 +11,8 @@ use crate::model::share::Share;
 /// Fewer calls than this prove nothing.
 pub const CALLS_MIN: u64 = 5;
 
-/// A smaller baseline counts as this many calls. Else chance explains anything after the two connections of a pool.
+/// A smaller baseline is scaled up to this many calls. A pool may open only two connections during the baseline, and against two
+/// calls, chance would explain any number of failures.
 const BASELINE_CALLS_MIN: u64 = 20;
 
 /// Two shares may differ by this many tenths of a standard deviation. Chance exceeds that once in 4,000 tries.
@@ -96,8 +97,8 @@ pub(super) fn caller_harm(calls: &str, before: &Count, now: &Count, budget: Shar
 
 /// Whether the `moved` calls would fare worse at their `origin`.
 ///
-/// A broken server hides the usual 404s. So the place with more failures is worse, unless the other one
-/// clearly has fewer successes.
+/// The share of successes alone can mislead: a server that fails a tenth of its calls has fewer 404s than a healthy one. So the
+/// origin is also worse if it fails more calls, unless the new place clearly has fewer successes.
 pub(super) fn is_worse_place(origin: &Count, moved: &Count) -> bool {
     let [there, here] = [origin, moved].map(|count| Sample {
         hits: count.unsuccessful(),

@@ -66,7 +66,8 @@ impl Move<'_> {
         let budget = self.budgets.errors;
 
         self.callers(service).find_map(|(caller, calls)| {
-            // Routes can move other kinds of calls than they keep, so a small difference must show in all.
+            // A route may move the calls to one path, and keep those to another. The moved calls then differ from the baseline
+            // although nothing is wrong. So a small difference counts only if it shows in all calls of the caller too.
             let is_clear = is_worse(&calls.before, &calls.now, budget.steps())
                 || is_worse(&calls.before, &calls.moved, SERVER_TOLERANCE);
             if !is_clear {
@@ -164,9 +165,12 @@ impl Move<'_> {
 
     fn compare(&self, select: impl Fn(&Tally) -> CallerCount) -> Comparison {
         let [baseline, previous, current] = [self.baseline, self.previous, self.current].map(select);
-        let at_origin = |count: &CallerCount| match self.leaves_target {
-            true => count.at_target,
-            false => count.elsewhere,
+        let at_origin = |count: &CallerCount| {
+            if self.leaves_target {
+                count.at_target
+            } else {
+                count.elsewhere
+            }
         };
 
         let stayed = at_origin(&current);

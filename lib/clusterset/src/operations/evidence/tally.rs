@@ -168,10 +168,10 @@ impl Tally {
     fn caller_mut(&mut self, service: &ServiceKey, caller: &Arc<str>) -> Option<&mut CallerCount> {
         let key = (service.clone(), Arc::clone(caller));
 
-        match self.callers.len() < CALLERS_MAX && self.services.contains_key(service) {
-            true => Some(self.callers.entry(key).or_default()),
-            false => self.callers.get_mut(&key),
+        if self.callers.len() < CALLERS_MAX && self.services.contains_key(service) {
+            return Some(self.callers.entry(key).or_default());
         }
+        self.callers.get_mut(&key)
     }
 
     fn add_service(&mut self, service: &ServiceKey, count: Count) {

@@ -27,13 +27,14 @@ use crate::model::steering::ALL_PERCENT;
 /// A floor falls after the brokers have confirmed a lower need for so long.
 pub const RELEASE_AFTER: Duration = Duration::from_secs(300);
 
-/// The usual size stays for so long after a drain or failure. Otherwise clusters would cover each other's cover.
+/// The usual size stays for so long after a drain or failure. Otherwise the pods of a cover would count as usual, and the
+/// next failure would make other clusters replace those too.
 const THAW_AFTER: Duration = Duration::from_secs(900);
 
 /// A standby with at most so many pods loses all of them in ordinary rollouts and evictions.
 const SMALL_MAX: u32 = 2;
 
-/// What the next leading agent must know. It has no times: that agent begins each wait anew.
+/// What the next leading agent must know. It stores no times, so that agent begins each wait anew.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Memory {

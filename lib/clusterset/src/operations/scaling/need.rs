@@ -65,7 +65,7 @@ pub(super) struct PodDemand {
 impl ScaledService {
     /// The need of a workload with `usual` pods that may grow to `limit`.
     ///
-    /// A full cluster still asks for its whole part, because only pending pods bring new nodes.
+    /// A cluster whose nodes are full still asks for its whole part, because its node autoscaler adds nodes only for pending pods.
     pub(super) fn need(
         &self,
         others: &[&Export],
@@ -180,7 +180,11 @@ pub fn ramps(import: &Import, records: &[&ExportRecord]) -> BTreeMap<ClusterId, 
 
     let ramp = |ExportRecord { export, .. }: &ExportRecord| {
         let is_cheaper = Some(cost(import.clusters.get(&export.cluster)?.steering)) < highest;
-        let capacity = export.capacity.filter(|_| is_cheaper)?;
+        if !is_cheaper {
+            return None;
+        }
+
+        let capacity = export.capacity?;
         Some((
             export.cluster.clone(),
             Ramp::of(capacity, export.ready_replicas()),
