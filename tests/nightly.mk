@@ -84,10 +84,10 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 	@command -v skopeo >/dev/null || { $(SUDO) apt-get update -qq; $(SUDO) apt-get install -y -qq --no-install-recommends skopeo; }
 	TOMBOLO_DIST=$(abspath $(TARGET)/dist) $(OWN_TESTS)
 
-# The page names the folder `target`. After a failure, the clusters stay for inspection.
+# After a failure, the clusters stay for inspection.
 .PHONY: walkthrough-kind
-walkthrough-kind: ## The same in Kind, with the files of `make dist`; needs Docker, kind and kubectl
-	env --unset=CARGO_TARGET_DIR timeout 90m tests/kubernetes/walkthrough kind
+walkthrough-kind: ## The same in Kind, with the image of the Dockerfile; needs Docker, kind and kubectl
+	timeout 150m tests/kubernetes/walkthrough kind
 
 .PHONY: timing
 timing: build release ## The tests that assert real times, and the end-to-end tests with their time limits; needs an idle machine and root
@@ -252,6 +252,10 @@ recovery: ## A lost hub is restored by the runbook, and a restored copy of a mem
 production: ## `leave` under traffic, lost brokers and agents, and the commands that find causes
 rollouts: ## Ten rollouts of Tombolo fail no request
 shared-network: ## Sidecars in three clusters of one network connect directly, and fail over in a drill, a loss and a drain
+standby-drain: ## A drain waits for the pods of a standby, and moves public calls
+standby-gitops: ## Floors hold while Helm and the library of Flux apply the manifests
+standby-loss: ## A standby scales up after the loss of the primary
+standby-price: ## Pods follow a change of prices
 
 .PHONY: standby
 standby: standby-drain standby-gitops standby-loss standby-price ## Pods and public traffic follow drains, losses and prices, in real clusters

@@ -16,5 +16,18 @@ jobs:
         with: { persist-credentials: false }
       - uses: actions/setup-go@v6
         with: { go-version-file: tests/kubernetes/go/newest/go.mod, cache: false }
+      # Only main writes the cache, so that a pull request cannot change what others build from.
+      - uses: Swatinem/rust-cache@v2
+        with: { save-if: "${{ github.ref == 'refs/heads/main' }}" }
       # The tests create network namespaces and Kubernetes nodes, so they run as root.
       - run: sudo env PATH="$PATH" RUSTUP_HOME="$HOME/.rustup" CARGO_HOME="$HOME/.cargo" CARGO_INCREMENTAL=0 make ci
+      - run: sudo chown -R "$USER" target "$HOME/.cargo"
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - uses: Swatinem/rust-cache@v2
+        with: { save-if: "${{ github.ref == 'refs/heads/main' }}" }
+      - run: cargo run --locked --package tombolo -- --version

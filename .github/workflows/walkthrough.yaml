@@ -8,9 +8,9 @@ permissions:
   contents: read
 jobs:
   kind:
-    # The runner has Docker, kind, kubectl and rustup.
+    # The runner has Docker, kind and kubectl.
     runs-on: ubuntu-24.04
-    timeout-minutes: 100
+    timeout-minutes: 160
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
