@@ -6,7 +6,12 @@ use std::fs;
 use tombolo_test_support::repository;
 
 const TESTS_PAGE: &str = "docs/internals/security-tests.md";
-const LIMITS_PAGE: &str = "docs/reference/limits.md";
+
+/// The pages of limits, each with the last heading of its tables. The first page names its constants in comments.
+const LIMITS_PAGES: [(&str, &str); 2] = [
+    ("docs/reference/limits.md", "at most"),
+    ("docs/internals/limits.md", "constant"),
+];
 
 fn read_page(path: &str) -> String {
     fs::read_to_string(repository().join(path)).expect("the page is readable")
@@ -157,24 +162,27 @@ fn every_refusal_names_a_test() {
 
 #[test]
 fn limits_equal_their_constants() {
-    let page = read_page(LIMITS_PAGE);
-    let rows = rows(&page, "constant");
-    assert!(rows.len() > 60, "only {} limits were found", rows.len());
-    let wrong: Vec<_> = rows
-        .iter()
-        .filter(|row| {
-            let [.., bound, place] = row[..] else {
-                return true;
-            };
-            let Some((name, path)) = named(place).into_iter().next() else {
-                return true;
-            };
-            let source = fs::read_to_string(repository().join(path)).unwrap_or_default();
-            let known = constant(&source, &name);
-            known.is_none() || known != parse_limit(bound)
-        })
-        .collect();
-    assert!(wrong.is_empty(), "these limits differ from the code: {wrong:#?}");
+    for (path, last) in LIMITS_PAGES {
+        let page = read_page(path);
+        let rows = rows(&page, last);
+        assert!(rows.len() > 40, "only {} limits were found in {path}", rows.len());
+
+        let wrong: Vec<_> = rows.iter().filter(|row| !equals_its_constant(row)).collect();
+        assert!(
+            wrong.is_empty(),
+            "these limits of {path} differ from the code: {wrong:#?}"
+        );
+    }
+}
+
+fn equals_its_constant(row: &[&str]) -> bool {
+    let Some((name, path)) = named(&row.join(" ")).pop_first() else {
+        return false;
+    };
+    let source = fs::read_to_string(repository().join(path)).unwrap_or_default();
+
+    constant(&source, &name)
+        .is_some_and(|known| row.get(1).and_then(|bound| parse_limit(bound)) == Some(known))
 }
 
 #[test]
