@@ -3,7 +3,7 @@
 import { SYMBOLS, byId, element, more, note, perSecond, percent, show, styled, svg } from "./elements.js";
 import { layOut } from "./layout.js";
 
-const NODE_PX = { min: 116, max: 220 };
+const NODE_PX = { min: 150, max: 260 };
 const GAP_PX = { min: 104, max: 260 };
 const LABEL_PX = 44; // An edge runs straight for so long under its label.
 const HEAD_PX = 7;
@@ -82,7 +82,7 @@ function nodeButton(name, edges, grid) {
   const value = JSON.stringify(healths.length ? { service: name } : { caller: name });
 
   const [first, second] = name ? name.split("/") : ["without a sidecar", "clients"];
-  const texts = [element("b", {}, problem ? `${SYMBOLS[problem]} ` : "", second ?? first), second && element("small", {}, first)];
+  const texts = [element("b", {}, problem ? `${SYMBOLS[problem]} ` : "", second ?? first), second && element("small", {}, ` ${first}`)];
   const className = `node ${healths.length ? "service" : ""} ${problem ?? ""}`;
   return styled(element("button", { className, value, title: callerName(name), ariaLabel: callerName(name) }, texts), { width: `${grid.node}px` });
 }

@@ -3,7 +3,7 @@
 // Nodes stand in the even columns. An edge has a box in each column between its ends: the first one for its label, the others only
 // to pass. So no label overlaps another, and no edge runs through a node.
 
-const HEIGHT_PX = { node: 48, label: 24, passage: 8 };
+const HEIGHT_PX = { node: 30, label: 24, passage: 8 };
 const SWEEPS = 4;
 
 /** Takes edges with the names `from` and `to`. Returns the box of each node and the boxes along each edge, each with `column` and `y`. */
@@ -14,10 +14,11 @@ export function layOut(edges) {
   const columnCount = 1 + Math.max(...boxes.map(({ column }) => column));
   const columns = Array.from({ length: columnCount }, (_, at) => boxes.filter(({ column }) => column === at));
 
+  // The last pass centres each caller beside its services.
   columns.forEach(stack);
   for (let sweep = 0; sweep < SWEEPS; sweep++) {
-    [...columns].reverse().forEach((column) => align(column, 1));
     columns.forEach((column) => align(column, -1));
+    [...columns].reverse().forEach((column) => align(column, 1));
   }
 
   const top = Math.min(...boxes.map(({ y, height }) => y - height / 2));
@@ -29,28 +30,38 @@ const box = (kind, column) => ({ kind, column, y: 0, height: HEIGHT_PX[kind], ne
 
 /** The length of the longest path to each node. An edge that would close a cycle does not count. */
 function ranks(edges) {
-  const called = new Set(edges.map(({ to }) => to));
-  const names = [...new Set(edges.flatMap(({ from, to }) => [from, to]))].sort();
-  const targets = (name) => edges.filter(({ from }) => from === name).map(({ to }) => to);
-
-  // Depth-first search finishes a node after all that it calls, except for cycles.
-  const seen = new Set();
-  const order = [];
-  const visit = (name) => {
-    if (seen.has(name)) return;
-    seen.add(name);
-    targets(name).forEach(visit);
-    order.unshift(name);
+  const targets = new Map(edges.flatMap(({ from, to }) => [from, to]).map((name) => [name, []]));
+  const reachable = (start) => {
+    const found = new Set([start]);
+    for (const name of found) targets.get(name).forEach((to) => found.add(to));
+    return found;
   };
-  names.filter((name) => !called.has(name)).forEach(visit);
-  names.forEach(visit);
 
-  const rank = new Map(names.map((name) => [name, 0]));
-  order.forEach((name, at) => {
-    const later = targets(name).filter((to) => order.indexOf(to) > at);
-    later.forEach((to) => rank.set(to, Math.max(rank.get(to), rank.get(name) + 1)));
-  });
-  return rank;
+  // Edges near the first callers come first, so a cycle loses the edge that leads back to them.
+  for (const name of breadthFirst(edges)) {
+    const own = edges.filter(({ from, to }) => from === name && !reachable(to).has(name));
+    targets.set(name, own.map(({ to }) => to));
+  }
+
+  const rank = new Map();
+  const rankOf = (name) => {
+    if (!rank.has(name)) {
+      const callers = [...targets.keys()].filter((from) => targets.get(from).includes(name));
+      rank.set(name, Math.max(-1, ...callers.map(rankOf)) + 1);
+    }
+    return rank.get(name);
+  };
+  return new Map([...targets.keys()].map((name) => [name, rankOf(name)]));
+}
+
+/** The nodes by their distance from those that nobody calls. */
+function breadthFirst(edges) {
+  const called = new Set(edges.map(({ to }) => to));
+  const callers = edges.map(({ from }) => from);
+  const found = new Set(callers.filter((name) => !called.has(name)));
+
+  for (const name of found) edges.filter(({ from }) => from === name).forEach(({ to }) => found.add(to));
+  return new Set([...found, ...callers]);
 }
 
 /** The boxes from `from` to `to`. A node that calls itself has its label on its right. */

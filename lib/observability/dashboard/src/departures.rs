@@ -1,4 +1,4 @@
-//! The share of each cluster's calls that other clusters serve, and why.
+//! The share of each cluster's calls that other clusters serve, grouped by [reason](crate::reasons).
 
 use std::collections::BTreeMap;
 
@@ -129,7 +129,7 @@ fn reason(moved: MovedCalls<'_>, state: &State) -> (bool, String) {
         None => (
             false,
             format!(
-                "Pods are ready in {origin}. A route, a setting, a failback or earlier failures move these calls; see tombolo explain."
+                "Pods are ready in {origin}. A route, a setting, a drill or a failback moves these calls; see tombolo explain."
             ),
         ),
     }

@@ -15,5 +15,7 @@ while (texts.nextNode()) {
   }
 }
 const shared = (a, b, from, to) => Math.min(a[to], b[to]) - Math.max(a[from], b[from]) > 2;
-const overlap = (a, b) => a.node !== b.node && shared(a, b, "left", "right") && shared(a, b, "top", "bottom");
+// The table of an opened edge floats above the graph.
+const layer = ({ node }) => node.parentElement.closest("#opened");
+const overlap = (a, b) => a.node !== b.node && layer(a) === layer(b) && shared(a, b, "left", "right") && shared(a, b, "top", "bottom");
 return boxes.flatMap((a, at) => boxes.slice(at + 1).filter((b) => overlap(a, b)).map((b) => [a.node.data, b.node.data]));
