@@ -80,6 +80,22 @@ impl Run {
         }
     }
 
+    /// Steady Deployments without autoscalers, each with its pods and the end of its range.
+    fn of_deployments(sizes: [(u32, u32); 3]) -> Self {
+        let mut run = Self::new(0);
+        for ((one, name), (pods, max)) in run.clusters.iter_mut().zip(NAMES).zip(sizes) {
+            one.workload.replicas = pods;
+            one.workload.autoscaler = None;
+            one.original = one.workload;
+            one.ready = pods;
+            one.range = Range { min: 0, max };
+            one.published = Arc::new(sized(name, pods, Some(max)));
+        }
+
+        run.pass(10, 0.0);
+        run
+    }
+
     /// With `chance` in each second and cluster, a tool applies the unchanged manifests.
     fn pass(&mut self, seconds: u64, chance: f64) {
         let total = self.clusters.iter().map(|one| one.original.replicas).sum();
@@ -186,6 +202,33 @@ impl Run {
             view.steering.accepted_percent = ALL_PERCENT;
         }
     }
+}
+
+#[test]
+fn the_others_divide_the_pods_of_a_lost_cluster_as_the_manual_says() {
+    // The pods and the end of the range in each cluster, and then the pods of the two that are left.
+    for (sizes, expected) in [
+        ([(8, 30), (3, 30), (1, 30)], [9, 3]),
+        ([(8, 30), (3, 6), (1, 30)], [6, 6]),
+        ([(9, 30), (2, 30), (1, 30)], [8, 4]),
+        ([(10, 30), (3, 5), (2, 30)], [5, 10]),
+    ] {
+        let mut run = Run::of_deployments(sizes);
+        run.clusters[0].is_cut_off = true;
+        run.pass(60, 0.0);
+
+        assert_eq!([1, 2].map(|at| run.clusters[at].workload.replicas), expected);
+    }
+}
+
+#[test]
+fn nobody_covers_a_workload_that_its_user_has_stopped() {
+    let mut run = Run::of_deployments([(6, 30), (2, 30), (0, 30)]);
+    run.clusters[0].original.replicas = 0;
+    run.clusters[0].workload.replicas = 0;
+    run.pass(120, 0.0);
+
+    assert_eq!(run.clusters.map(|one| one.workload.replicas), [0, 2, 0]);
 }
 
 proptest! {
