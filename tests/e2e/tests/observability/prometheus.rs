@@ -18,12 +18,13 @@ const PROMETHEUS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 10,
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
-/// These need Kubernetes, an overflow or a refusal. The tests of sidecars in real clusters and of outages read them.
-const TESTED_ELSEWHERE: [&str; 6] = [
+/// These need Kubernetes, an overflow or a refusal. The tests in real clusters and of outages read them.
+const TESTED_ELSEWHERE: [&str; 7] = [
+    "tombolo_agent_kubernetes_missing_replicas",
     "tombolo_agent_kubernetes_names_resolve",
+    "tombolo_agent_kubernetes_policy_unenforced",
     "tombolo_agent_kubernetes_sidecar_lags",
     "tombolo_agent_overflow_calls_total",
-    "tombolo_agent_overflow_success_ratio",
     "tombolo_gateway_refusing_targets",
     "tombolo_sidecar_refusing_targets",
 ];
@@ -49,7 +50,7 @@ fn each_alert_has_a_test_that_passes() {
     let names = |file: &str, key: &str| {
         let text = fs::read_to_string(folder.join(file)).expect("readable");
         let names = text.lines().filter_map(|line| line.trim().strip_prefix(key));
-        names.map(str::to_owned).collect::<Vec<_>>()
+        names.map(str::to_owned).collect::<BTreeSet<_>>()
     };
     assert_eq!(
         names("alerts.yaml", "- alert: "),

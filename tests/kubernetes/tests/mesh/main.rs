@@ -195,6 +195,27 @@ fn await_enforced(cluster: &Cluster, status: &str, message: &str) {
     });
 }
 
+/// Waits until an agent of the cluster has a line of metrics that begins with `wanted`.
+fn await_agent_metric(cluster: &Cluster, wanted: &str) {
+    let kubectl = |line: &str| {
+        let line = format!("--namespace=tombolo-system {line}");
+        let printed = cluster.plane().run_kubectl(&Vec::from_iter(line.split(' ')));
+        printed.map_err(|error| error.to_string())
+    };
+
+    within(TIMEOUT, wanted, || {
+        let mut metrics = String::new();
+        for pod in kubectl("get pods --selector=app.kubernetes.io/component=cluster -o=name")?.lines() {
+            metrics += &kubectl(&format!(
+                "exec {pod} --container=agent -- curl --silent localhost:7412/metrics"
+            ))?;
+        }
+
+        let is_there = metrics.lines().any(|line| line.starts_with(wanted));
+        is_there.then_some(()).ok_or_else(|| "it is missing".to_owned())
+    });
+}
+
 /// A server that speaks first, an application with its own TLS, and a Job.
 fn check_other_protocols(cluster: &Cluster) {
     let job = "once";

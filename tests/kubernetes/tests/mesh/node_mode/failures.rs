@@ -8,7 +8,7 @@ use tombolo_test_support::{eventually, within};
 
 use super::{AGENTS, await_text, join, kubectl, processes, shell, two_nodes};
 use crate::node_agent::{client, first_status, network_namespaces, select_nodes, tombolo};
-use crate::{TIMEOUT, apply, await_enforced, get, start_joined};
+use crate::{TIMEOUT, apply, await_agent_metric, await_enforced, get, label, start_joined};
 
 /// The least time after which a default liveness probe restarts an application.
 const LIVENESS_PATIENCE: Duration = Duration::from_secs(20);
@@ -49,6 +49,7 @@ fn proxies_fail_closed_and_recover() {
     stage.a_hung_proxy_is_replaced();
     stage.killed_processes_recover_without_mesh();
     stage.a_pod_with_the_init_container_waits_after_a_reboot(&testbed, &installation);
+    stage.a_lost_label_is_reported();
     stage.a_node_gets_no_pods_of_another_node();
 }
 
@@ -336,6 +337,17 @@ impl Stage<'_> {
         select_nodes(self.cluster, "linux");
         assert_eq!(first_status(self.cluster, "new", 1), "200");
         await_text("200", || self.call("running"));
+    }
+
+    fn a_lost_label_is_reported(&self) {
+        println!("the namespace of the server loses its label");
+        label(self.cluster, "tombolo.io/mesh-");
+
+        await_enforced(self.cluster, "False", "");
+        await_agent_metric(
+            self.cluster,
+            r#"tombolo_agent_kubernetes_policy_unenforced{policy="shop/default"} 1"#,
+        );
     }
 
     fn a_node_gets_no_pods_of_another_node(&self) {

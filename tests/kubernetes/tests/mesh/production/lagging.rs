@@ -5,11 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 use tombolo_test_support::within;
 
-use super::{
-    SYSTEM, Stage, await_end_of_old_pods, await_status, checkout_pod, items, name_of, roll_out, shell,
-    tombolo_pods,
-};
-use crate::{TIMEOUT, apply, await_enforced, get, run};
+use super::{SYSTEM, Stage, await_end_of_old_pods, await_status, checkout_pod, items, roll_out};
+use crate::{apply, await_agent_metric, await_enforced, get, run};
 
 const DENY_ALL: &str = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: AccessPolicy, metadata: {name: default, namespace: shop}, spec: {rules: []}}";
 pub(super) const PERMISSIVE: &str = "{apiVersion: mesh.tombolo.io/v1alpha1, kind: AccessPolicy, metadata: {name: default, namespace: shop}, spec: {mtls: Permissive}}";
@@ -87,19 +84,10 @@ pub(super) fn a_sidecar_without_the_mesh_is_named(stage: &Stage) {
                 && explained["knows"]["access_policies"] == json!(["AccessPolicy/shop/default"])
         },
     );
-    let metric = format!("tombolo_agent_kubernetes_sidecar_lags{{sidecar=\"{name}\"}} 1");
-    within(TIMEOUT, "the metric of the alert names it", || {
-        let metrics = |pod| {
-            shell(
-                one,
-                &name_of(pod),
-                "agent",
-                "curl --silent localhost:7412/metrics",
-            )
-        };
-        let all: String = tombolo_pods(one).iter().map(metrics).collect();
-        all.contains(&metric).then_some(()).ok_or("it is missing")
-    });
+    await_agent_metric(
+        one,
+        &format!("tombolo_agent_kubernetes_sidecar_lags{{sidecar=\"{name}\"}} 1"),
+    );
     await_status(one, "meshed", "403");
 
     firewall("-D");

@@ -8,7 +8,7 @@ use tombolo_test_support::{throughout, within};
 
 use super::load::RecordedProcess;
 use super::stage::{PAGE, Stage, await_condition, await_field, field, kubectl, manifest};
-use crate::{TIMEOUT, apply};
+use crate::{TIMEOUT, apply, await_agent_metric};
 
 /// Long enough to count as a loss.
 const PARTITION: Duration = Duration::from_secs(16);
@@ -34,6 +34,10 @@ fn floors_follow_failures_and_return() {
     println!("a spot notice, and a competing writer");
     kubectl(one, &format!("taint nodes --all {NOTICE}:NoSchedule"));
     await_condition(two, "floor 7");
+    await_agent_metric(
+        two,
+        r#"tombolo_agent_kubernetes_missing_replicas{export="shop/checkout"}"#,
+    );
     await_field(two, "hpa", ".spec.minReplicas", "7");
     kubectl(two, r#"patch hpa/checkout --patch={"spec":{"minReplicas":1}}"#);
     await_field(two, "hpa", ".spec.minReplicas", "7");
