@@ -31,13 +31,22 @@ pub use test_addresses::TestAddresses;
 /// Pause after a failed [`Listener::accept`]. In this time some connections end and release their descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Options of a TCP connection that must be set before it opens. They work only on Linux.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DialOptions {
+    /// Both sides send segments of at most this size.
+    pub mss: Option<u16>,
+    /// The last ACK of the handshake waits up to 200 ms for the first data. So the peer gets connection and data together.
+    pub defers_ack: bool,
+}
+
 /// Dials, listens and binds. Errors contain the address.
 pub trait Network: Send + Sync + Debug {
     /// Connects to `peer`. The caller sets a timeout.
     fn dial(&self, peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>>;
 
-    /// Like [`Network::dial`], and both sides send segments of at most `mss` bytes. Only the host's network has segments.
-    fn dial_with_mss(&self, peer: SocketAddr, _mss: u16) -> BoxFuture<'static, io::Result<Stream>> {
+    /// Like [`Network::dial`]. A simulated network ignores the options.
+    fn dial_with(&self, peer: SocketAddr, _options: DialOptions) -> BoxFuture<'static, io::Result<Stream>> {
         self.dial(peer)
     }
 

@@ -11,6 +11,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tombolo_clusterset::ClusterId;
+use tombolo_daemon::seam::net::DialOptions;
 use tombolo_trust::Permit;
 
 use super::Inner;
@@ -200,15 +201,12 @@ async fn connect_quic(inner: &Inner, address: SocketAddr, expect: &ClusterId) ->
 }
 
 async fn connect_tcp(inner: &Inner, address: SocketAddr, expect: &ClusterId) -> io::Result<PacedStream> {
-    let network = &inner.seams.network;
-    let stream = match *expect == inner.own.cluster {
-        true => network.dial(address).await?,
-        false => {
-            network
-                .dial_with_mss(address, tcp_options::safe_segment(address))
-                .await?
-        }
+    let is_remote = *expect != inner.own.cluster;
+    let options = DialOptions {
+        mss: is_remote.then(|| tcp_options::safe_segment(address)),
+        ..DialOptions::default()
     };
+    let stream = inner.seams.network.dial_with(address, options).await?;
 
     tcp_options::configure(&stream, Direction::Outbound)?;
     PacedStream::new(stream)

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::net::{TcpListener, UdpSocket};
 use tombolo_clusterset::mesh::OUTBOUND_PORT;
-use tombolo_daemon::seam::net::{HostNetwork, Listener, Network, Stream};
+use tombolo_daemon::seam::net::{DialOptions, HostNetwork, Listener, Network, Stream};
 use tombolo_daemon::uds::{Socket, UdsError};
 
 /// Size of the receive buffer for a connection with an application. The node agent limits the send buffers.
@@ -46,8 +46,8 @@ impl Network for InheritedListeners {
         HostNetwork.dial(peer)
     }
 
-    fn dial_with_mss(&self, peer: SocketAddr, mss: u16) -> BoxFuture<'static, io::Result<Stream>> {
-        HostNetwork.dial_with_mss(peer, mss)
+    fn dial_with(&self, peer: SocketAddr, options: DialOptions) -> BoxFuture<'static, io::Result<Stream>> {
+        HostNetwork.dial_with(peer, options)
     }
 
     fn dial_marked(

@@ -1,4 +1,4 @@
-//! Endpoints that do not answer, and a host without free sockets.
+//! Endpoints that do not answer, a busy node, and a host without free sockets.
 
 use std::future::pending;
 use std::io;
@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tombolo_clusterset::model::endpoint::Protocol;
-use tombolo_clusterset::model::policy::ADAPTIVE_ANNOTATION;
+use tombolo_clusterset::model::policy::{ADAPTIVE_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED};
 use tombolo_daemon::seam::net::{FaultyNetwork, Stream};
 
 use super::log;
-use super::site::{Remote, Site, World, backend, in_time, reached};
+use super::site::{Remote, Site, World, backend, in_time, reached, retry};
+use crate::config::Mode;
 use tombolo_test_support::fixtures::{self, service_port};
 
 const IN_GKE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)), 80);
@@ -120,4 +121,31 @@ async fn a_port_in_use_on_all_addresses_is_logged_with_a_solution() {
     fixtures::add_service(&mut site.snapshot, "shop/taken", &vip, &port, &[]);
     site.publish().await;
     log::wait_for(&["cannot listen", "shop/taken", "listen on one address only"]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs an idle machine; `make system` runs it"]
+async fn a_busy_caller_reaches_a_permissive_server_that_speaks_first() {
+    let world = World::new();
+    let server = Site::start_with(&world, Some((backend("application").await, Mode::Permissive)));
+    let network = FaultyNetwork::lagging(Duration::from_millis(30));
+    let mut caller = Site::start_on(&world, Arc::new(network));
+
+    caller.import(
+        "shop/checkout",
+        1,
+        Protocol::Tcp,
+        &[("home", &[server.inbound()])],
+    );
+    let export = caller
+        .snapshot
+        .exports
+        .get_mut(&fixtures::key("shop/checkout"))
+        .unwrap();
+    let annotations = &mut Arc::make_mut(export).spec.annotations;
+    annotations.insert(MTLS_ANNOTATION.into(), MTLS_REQUIRED.into());
+    in_time(retry(|| TcpStream::connect(server.inbound()))).await;
+    caller.publish().await;
+
+    assert_eq!(reached(caller.listener(1)).await.as_deref(), Some("application"));
 }

@@ -4,11 +4,12 @@ use std::fmt::{self, Debug, Formatter};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::net::UdpSocket;
 
-use super::{HostNetwork, Listener, Network, Stream};
+use super::{DialOptions, HostNetwork, Listener, Network, Stream};
 use crate::uds::{Socket, UdsError};
 
 type Override<T> = Box<dyn Fn(SocketAddr) -> Option<BoxFuture<'static, io::Result<T>>> + Send + Sync>;
@@ -19,6 +20,7 @@ type Override<T> = Box<dyn Fn(SocketAddr) -> Option<BoxFuture<'static, io::Resul
 pub struct FaultyNetwork {
     dial: Option<Override<Stream>>,
     listen: Option<Override<Listener>>,
+    lag: Option<Duration>,
 }
 
 impl FaultyNetwork {
@@ -28,6 +30,15 @@ impl FaultyNetwork {
     ) -> Self {
         Self {
             dial: Some(Box::new(dial)),
+            ..Self::default()
+        }
+    }
+
+    /// The caller gets each new connection `lag` after the kernel has opened it, like a process that waits for a processor.
+    #[must_use]
+    pub fn lagging(lag: Duration) -> Self {
+        Self {
+            lag: Some(lag),
             ..Self::default()
         }
     }
@@ -51,8 +62,21 @@ impl Debug for FaultyNetwork {
 
 impl Network for FaultyNetwork {
     fn dial(&self, peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
+        self.dial_with(peer, DialOptions::default())
+    }
+
+    fn dial_with(&self, peer: SocketAddr, options: DialOptions) -> BoxFuture<'static, io::Result<Stream>> {
         let result = self.dial.as_ref().and_then(|dial| dial(peer));
-        result.unwrap_or_else(|| HostNetwork.dial(peer))
+        let dialling = result.unwrap_or_else(|| HostNetwork.dial_with(peer, options));
+        let Some(lag) = self.lag else {
+            return dialling;
+        };
+
+        Box::pin(async move {
+            let stream = dialling.await?;
+            tokio::time::sleep(lag).await;
+            Ok(stream)
+        })
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Listener>> {

@@ -11,10 +11,10 @@ use futures_util::future::BoxFuture;
 use rustix::net::sockopt::{
     set_ipv6_v6only, set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl,
 };
-use socket2::{Domain, SockRef, Type};
+use socket2::{Domain, Type};
 use tokio::net::{TcpSocket, UdpSocket};
 
-use super::{Listener, Network, Stream};
+use super::{DialOptions, Listener, Network, Stream};
 use crate::uds::{self, Socket, UdsError};
 
 /// Connections that may wait for `accept`: one second of 1,000 new flows per second. The kernel limits it to
@@ -82,13 +82,11 @@ impl HostNetwork {
 
 impl Network for HostNetwork {
     fn dial(&self, peer: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
-        connect(peer, None).boxed()
+        self.dial_with(peer, DialOptions::default())
     }
 
-    // Other systems accept the option only for a connected socket.
-    #[cfg(target_os = "linux")]
-    fn dial_with_mss(&self, peer: SocketAddr, mss: u16) -> BoxFuture<'static, io::Result<Stream>> {
-        connect(peer, Some(mss)).boxed()
+    fn dial_with(&self, peer: SocketAddr, options: DialOptions) -> BoxFuture<'static, io::Result<Stream>> {
+        connect(peer, options).boxed()
     }
 
     #[cfg(target_os = "linux")]
@@ -130,17 +128,32 @@ impl Network for HostNetwork {
     }
 }
 
-async fn connect(peer: SocketAddr, mss: Option<u16>) -> io::Result<Stream> {
+async fn connect(peer: SocketAddr, options: DialOptions) -> io::Result<Stream> {
     let named = |error: io::Error| io::Error::new(error.kind(), format!("cannot connect to {peer}: {error}"));
     let socket = tcp_socket(peer).map_err(named)?;
-    if let Some(mss) = mss {
-        SockRef::from(&socket).set_tcp_mss(mss.into())?;
-    }
+    set_options(&socket, options)?;
 
     let stream = socket.connect(peer).await.map_err(named)?;
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
     Ok(Stream::Tcp(stream))
+}
+
+#[cfg(target_os = "linux")]
+fn set_options(socket: &TcpSocket, options: DialOptions) -> io::Result<()> {
+    let socket = socket2::SockRef::from(socket);
+    if let Some(mss) = options.mss {
+        socket.set_tcp_mss(mss.into())?;
+    }
+    if options.defers_ack {
+        socket.set_tcp_quickack(false)?;
+    }
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn set_options(_: &TcpSocket, _: DialOptions) -> io::Result<()> {
+    Ok(())
 }
 
 fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::time::timeout;
 use tombolo_clusterset::balance::dispatch::OPEN_LIMIT;
 use tombolo_clusterset::mesh::{SWAP_PORT_MASK, SWAP_PRIORITY};
-use tombolo_daemon::seam::net::{Network, Stream};
+use tombolo_daemon::seam::net::{DialOptions, Network, Stream};
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
 use super::{Backend, endpoint};
@@ -23,7 +23,7 @@ pub(super) async fn dial(
     caller: Option<IpAddr>,
 ) -> Result<Backend, ConnectError> {
     let Some(caller) = caller.filter(|caller| can_swap(*caller, address)) else {
-        let (stream, own) = endpoint::dial(upstream, address, OPEN_LIMIT).await?;
+        let (stream, own) = endpoint::dial(upstream, address, DialOptions::default(), OPEN_LIMIT).await?;
         return Ok(Backend::Connection(stream, own));
     };
 

@@ -11,7 +11,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tombolo_clusterset::balance::dispatch::OPEN_LIMIT;
-use tombolo_daemon::seam::net::Stream;
+use tombolo_daemon::seam::net::{DialOptions, Stream};
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
 use super::lost_cluster::until_cluster_is_lost;
@@ -32,9 +32,15 @@ use crate::upstream::{Upstream, egress_gateway, health};
 /// moved.
 const GATEWAY_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Maximum number of handshakes if the answer is not TLS. After 10 ms of silence, a permissive sidecar
-/// connects the caller to the application, which may send a greeting. A caller on a busy machine can be
-/// silent for so long.
+/// After 10 ms of silence, a permissive sidecar connects the caller to the application, which may send a
+/// greeting. A caller on a busy node can be silent for so long. So its connection arrives with its ClientHello.
+const TO_SIDECAR: DialOptions = DialOptions {
+    mss: None,
+    defers_ack: true,
+};
+
+/// Maximum number of handshakes if the answer is a greeting and not TLS. The caller has then paused for longer
+/// than the kernel defers its ACK.
 const HANDSHAKES_MAX: u32 = 3;
 
 /// Maximum number of handshakes with one sidecar at once. Further connections wait for their turn. The
@@ -255,7 +261,7 @@ async fn connect_to_application(
     address: SocketAddr,
     limit: Duration,
 ) -> Result<EndpointConnection, ConnectError> {
-    let (stream, own) = dial(upstream, address, limit).await?;
+    let (stream, own) = dial(upstream, address, DialOptions::default(), limit).await?;
     let stream = upstream
         .dead_hosts
         .watch(&upstream.process, port, address.ip(), stream);
@@ -335,7 +341,7 @@ async fn handshake(
     let mut handshakes = 0;
 
     loop {
-        let (mut stream, own) = dial(upstream, address, limit).await?;
+        let (mut stream, own) = dial(upstream, address, TO_SIDECAR, limit).await?;
         stream = upstream
             .dead_hosts
             .watch(&upstream.process, port, address.ip(), stream);
@@ -363,9 +369,10 @@ fn failed(address: SocketAddr, step: &str, error: &io::Error) -> ConnectError {
 pub(super) async fn dial(
     upstream: &Upstream,
     address: SocketAddr,
+    options: DialOptions,
     limit: Duration,
 ) -> Result<(Stream, Option<OwnConnection>), ConnectError> {
-    let dialled = timeout(limit, upstream.process.seams.network.dial(address)).await;
+    let dialled = timeout(limit, upstream.process.seams.network.dial_with(address, options)).await;
     let stream = dialled
         .map_err(|_| ConnectError::Silent { address })?
         .map_err(|error| ConnectError::of(address, error))?;
