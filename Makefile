@@ -11,6 +11,7 @@ SEEDS ?= 50
 SIM_PROFILE ?= dev
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release
+DIST := $(TARGET)/dist-build/dist
 # The binary that the tests start: for CI the one that they are built with anyway, for `make nightly` that of users.
 export TOMBOLO_BIN ?= $(TARGET)/debug/tombolo
 # No test may act on the user's own clusterset.
@@ -131,17 +132,14 @@ publish: ## Upload these files and the image to GitHub; the workflow of a tag ca
 	clusters/image/publish $(TARGET)/dist
 
 .PHONY: bench
-bench: bench-tools $(if $(filter size,$(or $(WORKS),size)),dist) ## Tombolo beside its peers; fails if a row is worse than stored; WORKS=dns selects a part, RECORD=1 stores it
-	TOMBOLO_DIST_BIN=$(TARGET)/dist-build/dist/tombolo $(BENCH) run $(if $(filter 1,$(RECORD)),--record) $(WORKS)
+bench: ## The program of `make dist` beside its peers; fails if a row is worse than stored; WORKS=dns selects a part, RECORD=1 stores it
+	cargo build --profile dist --locked -p tombolo -p tombolo-bench --target-dir $(TARGET)/dist-build
+	$(DIST)/tombolo-bench install $(WORKS)
+	TOMBOLO_BIN=$(DIST)/tombolo TOMBOLO_DIST_BIN=$(DIST)/tombolo $(DIST)/tombolo-bench run $(if $(filter 1,$(RECORD)),--record) $(WORKS)
 
 .PHONY: profile
 profile: release ## The most expensive functions; LOAD=bulk; needs perf and root
 	$(BENCH) profile $(LOAD)
-
-# Build what `bench` runs, and install the peers: from Debian and PyPI, and CoreDNS with Go.
-.PHONY: bench-tools
-bench-tools: release
-	$(BENCH) install $(WORKS)
 
 .PHONY: screenshot
 screenshot: build browser ## The README's picture of the dashboard

@@ -369,5 +369,6 @@ scale: programs ## The agent at real API servers: an export's way in three clust
 	$(OWN_TESTS) --profile checked --test api
 
 .PHONY: bench-smoke
-bench-smoke: bench-tools ## That everything `bench` measures can be measured, and nothing answers wrongly; no figures
+bench-smoke: release ## That everything `bench` measures can be measured, and nothing answers wrongly; no figures
+	$(BENCH) install $(WORKS)
 	TOMBOLO_DIST_BIN=$(RELEASE)/tombolo $(BENCH) run --smoke $(WORKS)
