@@ -135,7 +135,7 @@ publish: ## Upload these files and the image to GitHub; the workflow of a tag ca
 bench: ## The program of `make dist` beside its peers; fails if a row is worse than stored; WORKS=dns selects a part, RECORD=1 stores it
 	cargo build --profile dist --locked -p tombolo -p tombolo-bench --target-dir $(TARGET)/dist-build
 	$(DIST)/tombolo-bench install $(WORKS)
-	TOMBOLO_BIN=$(DIST)/tombolo TOMBOLO_DIST_BIN=$(DIST)/tombolo $(DIST)/tombolo-bench run $(if $(filter 1,$(RECORD)),--record) $(WORKS)
+	TOMBOLO_BIN=$(DIST)/tombolo $(DIST)/tombolo-bench run $(if $(filter 1,$(RECORD)),--record) $(WORKS)
 
 .PHONY: profile
 profile: release ## The most expensive functions; LOAD=bulk; needs perf and root

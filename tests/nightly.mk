@@ -371,4 +371,4 @@ scale: programs ## The agent at real API servers: an export's way in three clust
 .PHONY: bench-smoke
 bench-smoke: release ## That everything `bench` measures can be measured, and nothing answers wrongly; no figures
 	$(BENCH) install $(WORKS)
-	TOMBOLO_DIST_BIN=$(RELEASE)/tombolo $(BENCH) run --smoke $(WORKS)
+	$(BENCH) run --smoke $(WORKS)

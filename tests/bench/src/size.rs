@@ -1,18 +1,15 @@
 //! The size of the program that `make dist` builds.
 
-use std::{env, fs};
+use std::fs;
 
 use anyhow::{Context, Result};
-use tombolo_test_support::repository;
+use tombolo_test_support::binary;
 
 use crate::bed::{Bed, Effort};
 use crate::row::{Goal, Row};
 
-/// Where the program is, unless `TOMBOLO_DIST_BIN` names another place.
-const PROGRAM: &str = "target/dist-build/dist/tombolo";
-
 pub(crate) fn run(_: &Bed, _: &Effort) -> Result<Vec<Row>> {
-    let program = repository().join(env::var_os("TOMBOLO_DIST_BIN").unwrap_or_else(|| PROGRAM.into()));
+    let program = binary();
     let file = fs::metadata(&program)
         .with_context(|| format!("cannot read {}; run `make dist`", program.display()))?;
     let mib = file.len() as f64 / f64::from(1 << 20);
