@@ -318,8 +318,9 @@ fn raft_config(timing: Timing) -> Result<openraft::Config, Error> {
         election_timeout_min: millis(timing.election_min),
         election_timeout_max: millis(timing.election_max),
         enable_pre_vote: Some(true),
-        // A leader without a quorum is silent for this long, so that its followers can elect another one.
-        quorum_loss_probe_interval: Some(millis(2 * timing.election_max)),
+        // A leader without a quorum is silent for this long, so that its followers can elect another one. A follower
+        // starts after up to two election timeouts. It then needs some round trips to connect and to get its pre-votes.
+        quorum_loss_probe_interval: Some(millis(2 * timing.election_max + 2 * timing.heartbeat)),
         broadcast_submitted_on_append: Some(true),
         max_payload_entries: APPEND_MAX_ENTRIES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
