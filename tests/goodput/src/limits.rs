@@ -132,7 +132,11 @@ const FEATURES: &[Limit] = &[
     },
     Limit {
         name: "remote while all clusters hang",
-        applies: |one| one.failure == Failure::HangEverywhere,
+        // A closed loop without deadlines stops before the counted time. One last call would count as 0 or 100 %.
+        applies: |one| {
+            one.failure == Failure::HangEverywhere
+                && (one.clients.have_deadline || !one.clients.is_closed_loop)
+        },
         measure: |row| row.product.remote,
         statistic: Mean,
         points: [5.0, 5.0],
