@@ -325,7 +325,7 @@ struct RemoteAttempt<'r> {
     delay: Option<Delay>,
 }
 
-fn link(links: &Links, cluster: &ClusterId) -> Link {
+pub(super) fn link(links: &Links, cluster: &ClusterId) -> Link {
     links.get(cluster).copied().unwrap_or_default()
 }
 
@@ -334,7 +334,7 @@ fn is_worse(before: LinkState, after: LinkState) -> bool {
     works(before) && !works(after)
 }
 
-fn works(state: LinkState) -> bool {
+pub(super) fn works(state: LinkState) -> bool {
     matches!(state, LinkState::Up | LinkState::Unknown)
 }
 

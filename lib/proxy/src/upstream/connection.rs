@@ -271,6 +271,13 @@ impl Connection {
         }
     }
 
+    pub(crate) fn retirement(&self) -> &Retirement {
+        match self {
+            Self::Http1(connection) => &connection.retirement,
+            Self::Http2(connection) => &connection.retirement,
+        }
+    }
+
     /// Notes which [`BackendClient`](super::backend_tls::BackendClient) has opened the connection. 0: none.
     pub(crate) fn mark_tls(&mut self, id: u64) {
         match self {

@@ -162,12 +162,15 @@ impl Endpoints {
         self.tiers.iter().any(|tier| tier.rank != Rank::Unhealthy)
     }
 
+    /// The endpoints that are healthy, and in use.
+    pub(super) fn usable(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
+        let usable = self.tiers.iter().filter(|tier| tier.rank < Rank::Drained(0));
+        usable.flat_map(|tier| &tier.candidates)
+    }
+
     /// Whether an endpoint outside `cluster` is healthy, and in use.
     pub(super) fn serve_without(&self, cluster: &ClusterId) -> bool {
-        let usable = self.tiers.iter().filter(|tier| tier.rank < Rank::Drained(0));
-        usable
-            .flat_map(|tier| &tier.candidates)
-            .any(|endpoint| endpoint.labels.cluster != *cluster)
+        self.usable().any(|endpoint| endpoint.labels.cluster != *cluster)
     }
 
     /// Whether a policy has selected only endpoints of `cluster`, although another cluster has some.
@@ -268,6 +271,16 @@ impl Endpoints {
 
         let other = self.failover()?.choose_for_retry(failed, choice.now)?;
         self.choose_among(self.tiers.iter(), |one| one.labels.cluster == other, choice, rng)
+    }
+
+    /// The best endpoint that `is_reachable`.
+    pub(crate) fn choose_reachable(
+        &self,
+        is_reachable: impl Fn(&Endpoint) -> bool,
+        choice: Choice<'_>,
+        rng: &mut impl Rng,
+    ) -> Option<Arc<Endpoint>> {
+        self.choose_among(self.tiers.iter(), |one| is_reachable(one), choice, rng)
     }
 
     /// A healthy endpoint of the nearest other cluster.

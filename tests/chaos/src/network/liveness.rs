@@ -99,7 +99,7 @@ pub async fn vanishing_cluster(lab: &mut Lab) -> Result<String> {
 /// Lets the serving cluster vanish under a pool and a gRPC channel without sidecars. Returns a line with figures for each.
 ///
 /// # Errors
-/// A call that began after [`FAILOVER_MAX`] was not served by the standby within that time.
+/// A call that began after [`FAILOVER_MAX`] was not served by the standby within that time, or a GET has failed.
 pub async fn vanishing_under_kept_connections(lab: &mut Lab) -> Result<String> {
     let web = Service::new("web", Port::new("http", pair::PORT, Protocol::Http), 2);
     let exporters = [SERVER, STANDBY].map(|node| Cluster::new(node).exporting([web.clone()]));
@@ -131,6 +131,12 @@ pub async fn vanishing_under_kept_connections(lab: &mut Lab) -> Result<String> {
 
     let mut lines = Vec::new();
     for (caller, calls) in callers.iter().zip(calls) {
+        let failed = calls.iter().find(|call| call.outcome != Outcome::Served);
+        ensure!(
+            caller.kind == ClientKind::Grpc || failed.is_none(),
+            "a GET was not repeated: {failed:?}"
+        );
+
         let is_bad = |call: &&Call| !call.is_served_by(STANDBY) || call.wait > FAILOVER_MAX;
         let last_bad = calls
             .iter()

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::operations::open_call::Closure;
 use tombolo_daemon::seam::clock::at;
-use tombolo_traffic::retry::TryEnd;
+use tombolo_traffic::retry::{RetryReason, TryEnd};
 
 use super::connection::{self, Lease};
 use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
@@ -29,6 +29,7 @@ use crate::telemetry::Record;
 use crate::upstream::Placement;
 use crate::upstream::connection::{Connection, SendError};
 use crate::upstream::endpoints::Endpoint;
+use crate::upstream::retirement::Retirement;
 
 /// One try.
 pub(super) struct Try<'t> {
@@ -203,6 +204,10 @@ impl<'t> Try<'t> {
             Failure::unanswered(&error, is_reused).retried(retries.again(outcome))
         };
 
+        let can_leave = self.is_remote(endpoint) && !lease.is_pinned && retries.can_repeat(head);
+        let retirement = can_leave.then(|| lease.connection.retirement().clone());
+        let mut stranded = pin!(self.until_stranded(retirement, endpoint));
+
         let sent = lease.connection.send(head).await;
         let (sink, mut answer) = sent.map_err(lost)?;
         let now = || self.session.upstream.process.now();
@@ -230,6 +235,11 @@ impl<'t> Try<'t> {
                     }
                     let error = SendError::Lost(aborted(closure));
                     return Err(Failure::unanswered(&error, is_reused).retried(retries.again(error.outcome(is_reused))));
+                }
+                () = &mut stranded => {
+                    progress.lock().tell(|feedback| feedback.report(TryEnd::LostReused));
+                    let reason = format!("the way to {} is silent", endpoint.labels.cluster);
+                    return Err(Failure::unreachable(reason).retried(Some(RetryReason::Harmless)));
                 }
                 () = at(self.until.map(Into::into)) => {
                     progress.lock().tell(|feedback| feedback.report(TryEnd::TimedOut));
@@ -301,6 +311,24 @@ impl<'t> Try<'t> {
             true => Transfer::Complete,
             false => Transfer::Partial,
         })
+    }
+
+    /// Whether the balancer has chosen an endpoint in another cluster.
+    fn is_remote(&self, endpoint: &Endpoint) -> bool {
+        self.target.dedicated.is_none() && endpoint.labels.cluster != self.session.upstream.process.cluster
+    }
+
+    /// Resolves when the request should leave its silent connection. `retirement` is None if it must stay.
+    async fn until_stranded(&self, retirement: Option<Retirement>, endpoint: &Endpoint) {
+        let subset = self.target.subset().map(AsRef::as_ref);
+
+        if let Some(retirement) = retirement
+            && let Some(endpoints) = self.target.port.endpoints(subset)
+        {
+            let upstream = &self.session.upstream;
+            return upstream.until_stranded(&retirement, endpoint, endpoints).await;
+        }
+        std::future::pending().await
     }
 
     /// Changes the head of a response as the rules and the client's connection need it.

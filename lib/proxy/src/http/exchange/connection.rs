@@ -126,10 +126,16 @@ pub(super) async fn find(
         running: Some(port.counts.requests.load(Ordering::Relaxed) as usize),
         now: process.now(),
     };
-    let elsewhere = is_last_retry.then(|| endpoints.choose_elsewhere(choice, visited, &mut process.rng()));
-    let chosen = elsewhere
-        .flatten()
-        .or_else(|| endpoints.choose(choice, visited, &mut process.rng()));
+    // The order of the endpoints is as old as the request, and a link may have failed since.
+    let is_reachable = |endpoint: &Endpoint| session.upstream.reaches(endpoint);
+    let elsewhere = if visited.last().is_some_and(|tried| !is_reachable(tried)) {
+        endpoints.choose_reachable(is_reachable, choice, &mut process.rng())
+    } else if is_last_retry {
+        endpoints.choose_elsewhere(choice, visited, &mut process.rng())
+    } else {
+        None
+    };
+    let chosen = elsewhere.or_else(|| endpoints.choose(choice, visited, &mut process.rng()));
     let mut chosen = chosen.ok_or_else(none)?;
     if target.leaves_cluster && visited.is_empty() && chosen.attempt.cluster().is_none() {
         chosen = endpoints
