@@ -190,13 +190,14 @@ impl Fleet {
 
     async fn end(&self, id: Id, signal: Signal, deadline: Duration) -> Result<(ExitStatus, Duration)> {
         let began = Instant::now();
-        self.signal(id, signal)?;
 
+        // The supervisor would take the exit for a crash, so it loses the process before the signal.
         let child = self.0.processes.lock().get_mut(&id).and_then(|process| {
             process.start_at = None;
             process.child.take()
         });
         let mut child = child.with_context(|| format!("{} is not running", name(id)))?;
+        send(id, child.id(), signal)?;
 
         loop {
             if let Some(status) = child.try_wait()? {
@@ -210,8 +211,7 @@ impl Fleet {
     }
 
     fn signal(&self, id: Id, signal: Signal) -> Result<()> {
-        let pid = Pid::from_raw(self.pid(id)?.try_into()?);
-        kill(pid, signal).with_context(|| format!("cannot signal {}", name(id)))
+        send(id, self.pid(id)?, signal)
     }
 
     /// The process id of a running process.
@@ -285,6 +285,10 @@ impl Process {
         self.child = None;
         Some(status)
     }
+}
+
+fn send(id: Id, pid: u32, signal: Signal) -> Result<()> {
+    kill(Pid::from_raw(pid.try_into()?), signal).with_context(|| format!("cannot signal {}", name(id)))
 }
 
 fn name((node, role): Id) -> String {
