@@ -131,7 +131,7 @@ impl Network for HostNetwork {
 async fn connect(peer: SocketAddr, options: DialOptions) -> io::Result<Stream> {
     let named = |error: io::Error| io::Error::new(error.kind(), format!("cannot connect to {peer}: {error}"));
     let socket = tcp_socket(peer).map_err(named)?;
-    set_options(&socket, options)?;
+    set_options(&socket, options).map_err(named)?;
 
     let stream = socket.connect(peer).await.map_err(named)?;
     stream.set_nodelay(true)?;
