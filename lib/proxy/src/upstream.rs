@@ -28,7 +28,6 @@ pub(crate) mod refusal;
 mod remote_connections;
 pub(crate) mod retirement;
 mod route;
-mod stranded;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -21,7 +21,7 @@ const CASE_LIMIT: Duration = Duration::from_secs(400);
 /// What the cases test.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Subject {
-    /// Compare the way between two clusters with plain TCP; further cases are `crowd`, `full-sidecar`, `full-edge`, `vanishing`, `vanishing-kept`, `sick-replica` and `lossy`
+    /// Compare the way between two clusters with plain TCP; further cases are `crowd`, `full-sidecar`, `full-edge`, `vanishing`, `vanishing-kept`, `short-gap`, `sick-replica` and `lossy`
     Network {
         /// Leave out what earlier releases do not survive
         #[arg(long)]
@@ -116,6 +116,7 @@ async fn run_case(subject: &Subject, case: &str, lab: &mut Lab) -> Result<String
         (Subject::Network { .. }, "full-edge") => capacity::run(lab, Way::Edge).await,
         (Subject::Network { .. }, "vanishing") => liveness::vanishing_cluster(lab).await,
         (Subject::Network { .. }, "vanishing-kept") => liveness::vanishing_under_kept_connections(lab).await,
+        (Subject::Network { .. }, "short-gap") => liveness::short_gap(lab).await,
         (Subject::Network { .. }, "sick-replica") => liveness::sick_replica(lab).await,
         (Subject::Network { .. }, "lossy") => liveness::lossy_link(lab).await,
         (Subject::Network { calm, .. }, _) => {

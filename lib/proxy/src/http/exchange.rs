@@ -5,6 +5,7 @@ mod connection;
 mod failure;
 mod fault;
 mod feedback;
+mod hedge;
 mod progress;
 mod upload;
 
@@ -28,7 +29,7 @@ use super::replay::{ReadCount, Replay};
 use super::reply::Reply;
 use super::target::Target;
 use crate::codec::body::Body;
-use crate::codec::message::{Length, RequestHead};
+use crate::codec::message::RequestHead;
 use crate::codec::{Version, translate};
 use crate::telemetry::Record;
 use crate::upstream::Placement;
@@ -327,24 +328,14 @@ impl Retries<'_> {
             && self.policy.is_some_and(|policy| self.tries > policy.attempts)
     }
 
-    fn facts(&self) -> Facts {
-        Facts {
+    /// Whether to send the request again after `outcome`.
+    fn again(&self, outcome: TryEnd) -> Option<RetryReason> {
+        let facts = Facts {
             is_idempotent: self.is_idempotent,
             is_complete: self.read.is_kept(),
             tries: self.tries,
-        }
-    }
-
-    /// Whether the request only reads, and has a try left. A request that writes is never given up early, because
-    /// it may still arrive after a gap, and undo a later one.
-    fn can_repeat(&self, head: &RequestHead) -> bool {
-        let only_reads = head.length == Length::Empty && (head.is("GET") || head.is("HEAD"));
-        only_reads && retry::again(None, self.facts(), TryEnd::LostReused).is_some()
-    }
-
-    /// Whether to send the request again after `outcome`.
-    fn again(&self, outcome: TryEnd) -> Option<RetryReason> {
-        let again = retry::again(self.policy, self.facts(), outcome)?;
+        };
+        let again = retry::again(self.policy, facts, outcome)?;
         let now = self.session.upstream.process.now();
         let is_allowed = again == RetryReason::Harmless
             || (!self.running.has_ended() && self.port.counts.retries.retry(&self.budget.budget, now));

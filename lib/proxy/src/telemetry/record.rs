@@ -115,6 +115,20 @@ impl Admission {
     }
 }
 
+impl Telemetry {
+    /// Lets a request name its caller, if a sidecar at `endpoint` reads that.
+    pub(crate) fn introduce(&self, endpoint: &EndpointLabels, head: &mut RequestHead) {
+        if !self.is_sidecar {
+            return;
+        }
+
+        head.headers.remove(PEER_HEADER);
+        if endpoint.security == Security::Mtls {
+            head.headers.push(PEER_HEADER.into(), self.observer.header());
+        }
+    }
+}
+
 impl<'t> Record<'t> {
     /// Counts the record as that of a request, notes the head as the client sent it, and continues its trace.
     pub(crate) fn count_request(&mut self, head: &mut RequestHead, settings: Option<&Settings>) {
@@ -306,15 +320,7 @@ impl<'t> Record<'t> {
                 .note_judged(ticket, |call| call.served_by = Some(endpoint.cluster.clone()));
         }
 
-        if !self.telemetry.is_sidecar {
-            return;
-        }
-
-        head.headers.remove(PEER_HEADER);
-        if endpoint.security == Security::Mtls {
-            head.headers
-                .push(PEER_HEADER.into(), self.telemetry.observer.header());
-        }
+        self.telemetry.introduce(endpoint, head);
     }
 
     /// Notes a try after which another one follows.

@@ -40,6 +40,7 @@ use self::multiplexed::MultiplexedConnections;
 pub(crate) use self::own::OwnConnection;
 pub use self::own::OwnConnections;
 pub use self::tunnel::Tunnels;
+use super::endpoints::Endpoint;
 use super::retirement::Retirement;
 use super::route::{Attempt, NoRoute, Route};
 use super::{Links, Upstream};
@@ -223,6 +224,12 @@ impl Upstream {
         of_service().unwrap_or(false)
     }
 
+    /// Whether `endpoint` is in this cluster, or the link to its cluster works.
+    pub(crate) fn reaches(&self, endpoint: &Endpoint) -> bool {
+        let cluster = &endpoint.labels.cluster;
+        *cluster == self.process.cluster || works(link(&self.links.borrow(), cluster).state)
+    }
+
     /// Records how a flow to the endpoint at `address` began.
     pub(crate) fn report(&self, callee: &Callee, address: SocketAddr, success: bool) {
         if let (Some(port), Some(snapshot)) = (callee.service(), self.process.snapshots.current()) {
@@ -325,7 +332,7 @@ struct RemoteAttempt<'r> {
     delay: Option<Delay>,
 }
 
-pub(super) fn link(links: &Links, cluster: &ClusterId) -> Link {
+fn link(links: &Links, cluster: &ClusterId) -> Link {
     links.get(cluster).copied().unwrap_or_default()
 }
 
@@ -334,7 +341,7 @@ fn is_worse(before: LinkState, after: LinkState) -> bool {
     works(before) && !works(after)
 }
 
-pub(super) fn works(state: LinkState) -> bool {
+fn works(state: LinkState) -> bool {
     matches!(state, LinkState::Up | LinkState::Unknown)
 }
 

@@ -170,6 +170,20 @@ pub(crate) enum Response<'u> {
         body: Option<h2::RecvStream>,
         signs: Option<&'u Signs>,
     },
+    /// Its head has arrived already.
+    Resumed {
+        head: Box<ResponseHead>,
+        body: Body<'u>,
+        keeps_alive: bool,
+    },
+}
+
+/// The final head of a response. [`Connection::resume`] reads its body.
+#[derive(Debug)]
+pub(crate) struct Fetched {
+    pub(crate) head: ResponseHead,
+    /// None for HTTP/1.
+    stream: Option<h2::RecvStream>,
 }
 
 /// A request could not be sent, or was not answered.
@@ -314,6 +328,54 @@ impl Connection {
             Self::Http2(connection) => connection.send(head).await,
         }
     }
+
+    /// Sends a request without a body, and waits for the final head of its response.
+    pub(crate) async fn fetch(&mut self, request: &RequestHead) -> Result<Fetched, SendError> {
+        let (_, mut response) = self.send(request).await?;
+
+        let mut head = response.head(request).await?;
+        while head.is_informational() {
+            head = response.head(request).await?;
+        }
+
+        let stream = match response {
+            Response::Http2 { body, .. } => body,
+            Response::Http1 { .. } | Response::Resumed { .. } => None,
+        };
+        Ok(Fetched { head, stream })
+    }
+
+    /// Like [`Connection::send`], for the request that has `fetched` its response on this connection.
+    pub(crate) fn resume(&mut self, fetched: Fetched) -> (Sink<'_>, Response<'_>) {
+        let (sink, body, keeps_alive) = match self {
+            Self::Http1(connection) => {
+                let Http1 {
+                    reader,
+                    writer,
+                    remaining,
+                    keeps_alive,
+                    ..
+                } = &mut **connection;
+                let encoding = Encoding::Plain;
+                (
+                    Sink::Http1 { writer, encoding },
+                    Body::Http1 { reader, remaining },
+                    *keeps_alive,
+                )
+            }
+            Self::Http2(_) => (Sink::Closed, http2_body(fetched.stream), true),
+        };
+
+        let head = Box::new(fetched.head);
+        (
+            sink,
+            Response::Resumed {
+                head,
+                body,
+                keeps_alive,
+            },
+        )
+    }
 }
 
 impl Http1 {
@@ -413,12 +475,17 @@ impl<'u> Response<'u> {
                     Err(error) => Err(SendError::of_h2(error)),
                 }
             }
+            Self::Resumed { head, .. } => Ok(ResponseHead::clone(head)),
         }
     }
 
     /// Whether the server's connection lives on after the response.
     pub(crate) fn keeps_alive(&self) -> bool {
-        !matches!(self, Self::Http1 { keeps_alive, .. } if !**keeps_alive)
+        match self {
+            Self::Http1 { keeps_alive, .. } => **keeps_alive,
+            Self::Http2 { .. } => true,
+            Self::Resumed { keeps_alive, .. } => *keeps_alive,
+        }
     }
 
     /// The body of the response. It is empty before the head.
@@ -427,9 +494,16 @@ impl<'u> Response<'u> {
             Self::Http1 {
                 reader, remaining, ..
             } => Body::Http1 { reader, remaining },
-            Self::Http2 { body: Some(body), .. } => Body::Http2(Receiver::new(body)),
-            Self::Http2 { body: None, .. } => Body::Kept(Default::default()),
+            Self::Http2 { body, .. } => http2_body(body),
+            Self::Resumed { body, .. } => body,
         }
+    }
+}
+
+fn http2_body(stream: Option<h2::RecvStream>) -> Body<'static> {
+    match stream {
+        Some(stream) => Body::Http2(Receiver::new(stream)),
+        None => Body::Kept(Default::default()),
     }
 }
 

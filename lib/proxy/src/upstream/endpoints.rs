@@ -163,9 +163,14 @@ impl Endpoints {
     }
 
     /// The endpoints that are healthy, and in use.
-    pub(super) fn usable(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
+    fn usable(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
         let usable = self.tiers.iter().filter(|tier| tier.rank < Rank::Drained(0));
         usable.flat_map(|tier| &tier.candidates)
+    }
+
+    /// Whether `endpoint` is healthy, and in use.
+    pub(crate) fn is_usable(&self, endpoint: &Endpoint) -> bool {
+        self.usable().any(|one| std::ptr::eq(&**one, endpoint))
     }
 
     /// Whether an endpoint outside `cluster` is healthy, and in use.
@@ -273,14 +278,15 @@ impl Endpoints {
         self.choose_among(self.tiers.iter(), |one| one.labels.cluster == other, choice, rng)
     }
 
-    /// The best endpoint that `is_reachable`.
+    /// The best endpoint that is healthy, in use, and `is_reachable`.
     pub(crate) fn choose_reachable(
         &self,
         is_reachable: impl Fn(&Endpoint) -> bool,
         choice: Choice<'_>,
         rng: &mut impl Rng,
     ) -> Option<Arc<Endpoint>> {
-        self.choose_among(self.tiers.iter(), |one| is_reachable(one), choice, rng)
+        let usable = self.tiers.iter().filter(|tier| tier.rank < Rank::Drained(0));
+        self.choose_among(usable, |one| is_reachable(one), choice, rng)
     }
 
     /// A healthy endpoint of the nearest other cluster.

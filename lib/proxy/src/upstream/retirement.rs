@@ -125,7 +125,7 @@ impl Retirement {
         is_ending || is_going_away() || self.at.is_some_and(|at| at <= now)
     }
 
-    pub(super) fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         matches!(&self.way, Some(Way::Flow(path)) if path.is_silent())
     }
 

@@ -1,6 +1,7 @@
 //! One try of a request: get a connection, send the request, pass the response on, and keep the connection if
 //! it can serve another.
 
+use std::future::pending;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,11 +12,12 @@ use parking_lot::Mutex;
 use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::operations::open_call::Closure;
 use tombolo_daemon::seam::clock::at;
-use tombolo_traffic::retry::{RetryReason, TryEnd};
+use tombolo_traffic::retry::TryEnd;
 
 use super::connection::{self, Lease};
 use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
+use super::hedge::{Hedge, Winner};
 use super::progress::Progress;
 use super::upload::Upload;
 use super::{Exchange, NextStep, Retries, earlier, fault, gone_before_connection};
@@ -27,9 +29,8 @@ use crate::http::replay::Replay;
 use crate::http::target::Target;
 use crate::telemetry::Record;
 use crate::upstream::Placement;
-use crate::upstream::connection::{Connection, SendError};
+use crate::upstream::connection::{Connection, Fetched, SendError};
 use crate::upstream::endpoints::Endpoint;
-use crate::upstream::retirement::Retirement;
 
 /// One try.
 pub(super) struct Try<'t> {
@@ -42,7 +43,7 @@ pub(super) struct Try<'t> {
 }
 
 /// The state of both connections after a response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 enum Transfer {
     /// Request and response are complete.
     Complete,
@@ -51,6 +52,8 @@ enum Transfer {
     Partial,
     /// Both connections carry another protocol from now on.
     Upgrade,
+    /// The backend has not answered, but a copy of the request has its response.
+    Overtaken(Box<Winner>),
 }
 
 impl<'t> Try<'t> {
@@ -99,22 +102,30 @@ impl<'t> Try<'t> {
         };
         record.sends(&lease.endpoint.labels, &mut exchange.head);
 
-        // A caller's sidecar keeps its connection. Its next request can then be answered with a refusal,
-        // which is safe to repeat.
-        let ends_client = lease.is_pinned && !record.is_from_sidecar();
-        let transfer = self.transfer(exchange, &mut lease, ends_client, replay, retries, record);
-        let transfer = match transfer.await {
-            Ok(transfer) => transfer,
-            Err(failed) => {
-                if matches!(&failed, TryError::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof)
-                {
-                    lease.connection.reset();
-                }
-                return Err(failed);
-            }
-        };
+        let mut fetched = None;
 
-        Ok(self.release(lease, transfer, ends_client, exchange))
+        loop {
+            let transfer = self.transfer(exchange, &mut lease, fetched.take(), replay, retries, record);
+            match transfer.await {
+                Ok(Transfer::Overtaken(winner)) => {
+                    record.try_failed("the way is silent");
+                    record.tries += 1;
+                    record.sends(&winner.lease.endpoint.labels, &mut exchange.head);
+
+                    retries.visited.push(Arc::clone(&winner.lease.endpoint));
+                    std::mem::replace(&mut lease, winner.lease).connection.reset();
+                    fetched = Some((winner.response, winner.sent));
+                }
+                Ok(transfer) => return Ok(self.release(lease, &transfer, exchange, record)),
+                Err(failed) => {
+                    if matches!(&failed, TryError::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof)
+                    {
+                        lease.connection.reset();
+                    }
+                    return Err(failed);
+                }
+            }
+        }
     }
 
     /// Keeps the backend connection if it can serve another request. Returns what the client's connection
@@ -122,10 +133,11 @@ impl<'t> Try<'t> {
     fn release(
         &self,
         lease: Lease,
-        transfer: Transfer,
-        ends_client: bool,
+        transfer: &Transfer,
         exchange: &Exchange<'_>,
+        record: &Record<'_>,
     ) -> NextStep {
+        let ends_client = ends_client(&lease, record);
         let endpoint = lease.endpoint;
         let is_pinned = lease.is_pinned;
 
@@ -159,24 +171,35 @@ impl<'t> Try<'t> {
             _ => {}
         }
 
-        match transfer == Transfer::Complete && exchange.reply.keeps_alive() {
+        match matches!(transfer, Transfer::Complete) && exchange.reply.keeps_alive() {
             true => NextStep::Continue,
             false => NextStep::Close,
         }
     }
 
     /// Sends the request and passes the response on. Both directions run at once, and each side learns at
-    /// once if the other one leaves.
+    /// once if the other one leaves. `fetched` is the response to a copy, and when that was sent.
     async fn transfer(
         &self,
         exchange: &mut Exchange<'_>,
         lease: &mut Lease,
-        ends_client: bool,
+        fetched: Option<(Fetched, Instant)>,
         replay: &mut Replay<'_>,
         retries: &Retries<'_>,
         record: &mut Record<'_>,
     ) -> Result<Transfer, TryError> {
         let Exchange { head, body, reply } = exchange;
+        let ends_client = ends_client(lease, record);
+        let hedge = fetched
+            .is_none()
+            .then(|| Hedge::of(self.session, self.target, head, lease));
+        let mut overtaken = pin!(async {
+            match hedge.flatten() {
+                Some(hedge) => hedge.run().await,
+                None => pending().await,
+            }
+        });
+
         let endpoint = &lease.endpoint;
         let is_reused = lease.is_reused;
         let upload = Upload::new(head.length == Length::Empty, self.target.version);
@@ -204,12 +227,13 @@ impl<'t> Try<'t> {
             Failure::unanswered(&error, is_reused).retried(retries.again(outcome))
         };
 
-        let can_leave = self.is_remote(endpoint) && !lease.is_pinned && retries.can_repeat(head);
-        let retirement = can_leave.then(|| lease.connection.retirement().clone());
-        let mut stranded = pin!(self.until_stranded(retirement, endpoint));
-
-        let sent = lease.connection.send(head).await;
-        let (sink, mut answer) = sent.map_err(lost)?;
+        let (sink, mut answer) = match fetched {
+            None => lease.connection.send(head).await.map_err(lost)?,
+            Some((response, sent)) => {
+                progress.lock().tell(|feedback| feedback.backdate(sent));
+                lease.connection.resume(response)
+            }
+        };
         let now = || self.session.upstream.process.now();
         let on_give_up = || progress.lock().on_give_up();
         let mut uploading = pin!(upload.run(replay, body, sink, retries.running, now, on_give_up));
@@ -236,10 +260,9 @@ impl<'t> Try<'t> {
                     let error = SendError::Lost(aborted(closure));
                     return Err(Failure::unanswered(&error, is_reused).retried(retries.again(error.outcome(is_reused))));
                 }
-                () = &mut stranded => {
+                winner = &mut overtaken => {
                     progress.lock().tell(|feedback| feedback.report(TryEnd::LostReused));
-                    let reason = format!("the way to {} is silent", endpoint.labels.cluster);
-                    return Err(Failure::unreachable(reason).retried(Some(RetryReason::Harmless)));
+                    return Ok(Transfer::Overtaken(winner));
                 }
                 () = at(self.until.map(Into::into)) => {
                     progress.lock().tell(|feedback| feedback.report(TryEnd::TimedOut));
@@ -313,24 +336,6 @@ impl<'t> Try<'t> {
         })
     }
 
-    /// Whether the balancer has chosen an endpoint in another cluster.
-    fn is_remote(&self, endpoint: &Endpoint) -> bool {
-        self.target.dedicated.is_none() && endpoint.labels.cluster != self.session.upstream.process.cluster
-    }
-
-    /// Resolves when the request should leave its silent connection. `retirement` is None if it must stay.
-    async fn until_stranded(&self, retirement: Option<Retirement>, endpoint: &Endpoint) {
-        let subset = self.target.subset().map(AsRef::as_ref);
-
-        if let Some(retirement) = retirement
-            && let Some(endpoints) = self.target.port.endpoints(subset)
-        {
-            let upstream = &self.session.upstream;
-            return upstream.until_stranded(&retirement, endpoint, endpoints).await;
-        }
-        std::future::pending().await
-    }
-
     /// Changes the head of a response as the rules and the client's connection need it.
     fn adapt_response(&self, head: &RequestHead, response: &mut ResponseHead, ends_client: bool) {
         self.target.prepare(head, response);
@@ -365,6 +370,12 @@ impl<'t> Try<'t> {
         let is_last = self.deadline.is_some_and(|deadline| now >= deadline);
         Failure::timed_out().retried(retries.again(TryEnd::TimedOut).filter(|_| !is_last))
     }
+}
+
+/// Whether the client's connection ends with that of `lease`. A caller's sidecar keeps its connection. Its next request
+/// can then be answered with a refusal, which is safe to repeat.
+fn ends_client(lease: &Lease, record: &Record<'_>) -> bool {
+    lease.is_pinned && !record.is_from_sidecar()
 }
 
 /// Reports a response to the health of its endpoint. Fails if another try must follow.

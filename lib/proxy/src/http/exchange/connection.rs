@@ -79,6 +79,8 @@ struct Selection<'s> {
     chosen: &'s Arc<Endpoint>,
     /// See [`Choice::key`].
     key: Option<IpAddr>,
+    /// Whether drained, terminating and ejected endpoints may take its place.
+    has_last_resorts: bool,
 }
 
 /// A connection for the request. The endpoints in `visited` were tried before; the chosen one is added.
@@ -91,14 +93,7 @@ pub(super) async fn find(
 ) -> Result<Lease, Failure> {
     let process = &session.upstream.process;
     let port = &target.port;
-    let demand = Demand {
-        owner: &session.downstream.owner,
-        http2: target.version == Version::Http2,
-        tls: target.tls.as_ref().map_or(0, |client| client.id),
-        is_idempotent: head.is_idempotent(),
-        is_first: session.downstream.is_new(),
-        idle: limit(target.timeouts().idle).unwrap_or(IDLE_MAX),
-    };
+    let demand = demand(session, target, head);
 
     if let Some(endpoint) = target.dedicated {
         return match session.downstream.take(|_| true) {
@@ -120,12 +115,7 @@ pub(super) async fn find(
         return Ok(Lease::pinned(pinned));
     }
 
-    let choice = Choice {
-        how: &target.policy().balancing,
-        key: target.selector(session, head),
-        running: Some(port.counts.requests.load(Ordering::Relaxed) as usize),
-        now: process.now(),
-    };
+    let choice = choice(session, target, target.selector(session, head));
     // The order of the endpoints is as old as the request, and a link may have failed since.
     let is_reachable = |endpoint: &Endpoint| session.upstream.reaches(endpoint);
     let elsewhere = if visited.last().is_some_and(|tried| !is_reachable(tried)) {
@@ -161,6 +151,7 @@ pub(super) async fn find(
                 endpoints,
                 chosen: &chosen,
                 key: choice.key,
+                has_last_resorts: true,
             };
             Box::pin(open(session, target, selection, demand)).await?
         }
@@ -172,6 +163,60 @@ pub(super) async fn find(
 
     lease.is_pinned = head.authenticates_connection();
     Ok(lease)
+}
+
+/// The best endpoint that is healthy, in use, and in a cluster whose link works now.
+pub(super) fn reachable(
+    session: &Session,
+    target: &Target<'_>,
+    endpoints: &Endpoints,
+) -> Option<Arc<Endpoint>> {
+    let upstream = &session.upstream;
+    let choice = choice(session, target, None);
+
+    endpoints.choose_reachable(|one| upstream.reaches(one), choice, &mut upstream.process.rng())
+}
+
+/// A connection for the copy of a request whose first try still waits.
+pub(super) async fn for_copy(
+    session: &Session,
+    target: &Target<'_>,
+    head: &RequestHead,
+    endpoints: &Endpoints,
+    chosen: &Arc<Endpoint>,
+) -> Result<Lease, Failure> {
+    let demand = demand(session, target, head);
+    let selection = Selection {
+        endpoints,
+        chosen,
+        key: None,
+        has_last_resorts: false,
+    };
+
+    match Lease::pooled(session, chosen, demand) {
+        Some(lease) => Ok(lease),
+        None => open(session, target, selection, demand).await,
+    }
+}
+
+fn demand<'d>(session: &'d Session, target: &Target<'_>, head: &RequestHead) -> Demand<'d> {
+    Demand {
+        owner: &session.downstream.owner,
+        http2: target.version == Version::Http2,
+        tls: target.tls.as_ref().map_or(0, |client| client.id),
+        is_idempotent: head.is_idempotent(),
+        is_first: session.downstream.is_new(),
+        idle: limit(target.timeouts().idle).unwrap_or(IDLE_MAX),
+    }
+}
+
+fn choice<'c>(session: &Session, target: &'c Target<'_>, key: Option<IpAddr>) -> Choice<'c> {
+    Choice {
+        how: &target.policy().balancing,
+        key,
+        running: Some(target.port.counts.requests.load(Ordering::Relaxed) as usize),
+        now: session.upstream.process.now(),
+    }
 }
 
 /// A connection that belongs to the client's connection.
@@ -288,11 +333,13 @@ async fn dial(
         endpoints,
         chosen,
         key,
+        has_last_resorts,
     } = selection;
 
     let process = &session.upstream.process;
     let port = &target.port;
-    let candidates = endpoints.beginning_with(chosen, key, &mut process.rng());
+    let mut candidates = endpoints.beginning_with(chosen, key, &mut process.rng());
+    candidates.retain(|one| has_last_resorts || endpoints.is_usable(one));
     let attempts = candidates.iter().map(|one| one.attempt.clone()).collect();
     let route = Route {
         version: Some(target.version).filter(|_| target.tls.is_none()),

@@ -59,6 +59,12 @@ impl<'f> Feedback<'f> {
         }
     }
 
+    /// The try was sent earlier than it is counted.
+    pub(super) fn backdate(&mut self, sent: Instant) {
+        self.began = Some(sent);
+        self.in_cluster.began = sent;
+    }
+
     /// The client has its answer, with any status.
     pub(super) fn on_served(&mut self) {
         self.conclude(self.answer);
