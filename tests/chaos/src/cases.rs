@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 use tombolo_chaos::discovery::{self, generated, operations};
-use tombolo_chaos::network::{self, capacity, crowd, differential, liveness};
+use tombolo_chaos::network::{self, capacity, crowd, differential, hedges, liveness};
 use tombolo_chaos::{combined, goodput, report, verdicts};
 use tombolo_goodput::scenario::Scenario;
 use tombolo_lab::pair::Way;
@@ -116,7 +116,7 @@ async fn run_case(subject: &Subject, case: &str, lab: &mut Lab) -> Result<String
         (Subject::Network { .. }, "full-edge") => capacity::run(lab, Way::Edge).await,
         (Subject::Network { .. }, "vanishing") => liveness::vanishing_cluster(lab).await,
         (Subject::Network { .. }, "vanishing-kept") => liveness::vanishing_under_kept_connections(lab).await,
-        (Subject::Network { .. }, "short-gap") => liveness::short_gap(lab).await,
+        (Subject::Network { .. }, "short-gap") => hedges::short_gap(lab).await,
         (Subject::Network { .. }, "sick-replica") => liveness::sick_replica(lab).await,
         (Subject::Network { .. }, "lossy") => liveness::lossy_link(lab).await,
         (Subject::Network { calm, .. }, _) => {

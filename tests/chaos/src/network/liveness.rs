@@ -9,7 +9,6 @@ use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 use tombolo_lab::client::{Call, Caller, ClientKind, Load, Outcome, Request};
 use tombolo_lab::pair::{self, CALLER, Gateways, SERVER, Way};
-use tombolo_lab::server::{Behaviour, Share};
 use tombolo_lab::wait::{SETTLE_LIMIT, until};
 use tombolo_lab::wide_area::{EKS, Fault, Link, Node};
 use tombolo_lab::{Cluster, Clusterset, Lab, Port, Protocol, Service};
@@ -43,12 +42,6 @@ const BEFORE_FAILURE: Duration = Duration::from_secs(6);
 
 /// How long calls go on after it.
 const AFTER_FAILURE: Duration = Duration::from_secs(3);
-
-/// How long slow calls run before a gap.
-const BEFORE_GAP: Duration = Duration::from_millis(1_500);
-
-/// Long enough for an idle link to notice it, and too short for a reset.
-const GAP: Duration = Duration::from_millis(2_500);
 
 const LOSSY_LINK: Link = Link::clean(80).with_loss(0.01);
 
@@ -108,7 +101,25 @@ pub async fn vanishing_cluster(lab: &mut Lab) -> Result<String> {
 /// # Errors
 /// A call that began after [`FAILOVER_MAX`] was not served by the standby within that time, or a GET has failed.
 pub async fn vanishing_under_kept_connections(lab: &mut Lab) -> Result<String> {
-    let callers = start_with_standby(lab).await?;
+    let web = Service::new("web", Port::new("http", pair::PORT, Protocol::Http), 2);
+    let exporters = [SERVER, STANDBY].map(|node| Cluster::new(node).exporting([web.clone()]));
+    lab.start(Clusterset {
+        links: vec![
+            (CALLER, SERVER, Link::clean(RTT_MS)),
+            (CALLER, STANDBY, Link::clean(DISTANT_RTT_MS)),
+        ],
+        ..Clusterset::of([Cluster::new(CALLER)].into_iter().chain(exporters))
+    })
+    .await?;
+
+    let address = lab.address(CALLER, "web", false).await?;
+    let callers = [ClientKind::Pool, ClientKind::Grpc].map(|kind| Caller {
+        node: CALLER,
+        address,
+        kind,
+    });
+    let is_preferred = async || callers[0].check_served_by(SERVER, load(10 * CALL_INTERVAL)).await;
+    until("the nearer cluster gets all calls", SETTLE_LIMIT, is_preferred).await?;
 
     let failure = async {
         sleep(BEFORE_FAILURE).await;
@@ -143,75 +154,6 @@ pub async fn vanishing_under_kept_connections(lab: &mut Lab) -> Result<String> {
         lines.push(line);
     }
     Ok(lines.join("\n"))
-}
-
-/// Interrupts the link under slow GETs, while the standby fails all calls. Returns a line with the figures.
-///
-/// # Errors
-/// A GET has lost its first try, or none was copied.
-pub async fn short_gap(lab: &mut Lab) -> Result<String> {
-    let [pool, _] = start_with_standby(lab).await?;
-    let standby = lab.server(STANDBY, "web");
-    standby.behave(Behaviour {
-        errors: Share::All,
-        error_status: 503,
-        ..Behaviour::HEALTHY
-    });
-
-    let slow = Request {
-        work: Some(BEFORE_GAP + GAP),
-        ..Request::quick(4 * CALL_LIMIT)
-    };
-    let gap = async {
-        sleep(BEFORE_GAP).await;
-        lab.network.impose(&[Fault::Isolated(SERVER)])?;
-        sleep(GAP).await;
-        lab.network.impose(&[])
-    };
-    let ((), calls) = tokio::try_join!(gap, pool.call(Load::of([slow; 20])))?;
-
-    let lost = calls.iter().find(|call| !call.is_served_by(SERVER));
-    ensure!(lost.is_none(), "a GET has lost its first try: {lost:?}");
-
-    let visits = standby.visits();
-    let copies = visits
-        .iter()
-        .filter(|visit| calls.iter().any(|call| call.id == visit.call))
-        .count();
-    ensure!(
-        (1..=calls.len()).contains(&copies),
-        "the standby got {copies} copies of {} GETs",
-        calls.len()
-    );
-    Ok(format!(
-        "{} GETs were served, and {copies} copies failed",
-        calls.len()
-    ))
-}
-
-/// Returns a pool and a gRPC channel without sidecars, once their calls go to [`SERVER`].
-async fn start_with_standby(lab: &mut Lab) -> Result<[Caller; 2]> {
-    let web = Service::new("web", Port::new("http", pair::PORT, Protocol::Http), 2);
-    let exporters = [SERVER, STANDBY].map(|node| Cluster::new(node).exporting([web.clone()]));
-    lab.start(Clusterset {
-        links: vec![
-            (CALLER, SERVER, Link::clean(RTT_MS)),
-            (CALLER, STANDBY, Link::clean(DISTANT_RTT_MS)),
-        ],
-        ..Clusterset::of([Cluster::new(CALLER)].into_iter().chain(exporters))
-    })
-    .await?;
-
-    let address = lab.address(CALLER, "web", false).await?;
-    let callers = [ClientKind::Pool, ClientKind::Grpc].map(|kind| Caller {
-        node: CALLER,
-        address,
-        kind,
-    });
-    let is_preferred = async || callers[0].check_served_by(SERVER, load(10 * CALL_INTERVAL)).await;
-    until("the nearer cluster gets all calls", SETTLE_LIMIT, is_preferred).await?;
-
-    Ok(callers)
 }
 
 /// Watches a link with loss, first idle and then busy. Returns a line with the figures.
