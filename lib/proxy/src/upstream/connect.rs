@@ -40,7 +40,6 @@ use self::multiplexed::MultiplexedConnections;
 pub(crate) use self::own::OwnConnection;
 pub use self::own::OwnConnections;
 pub use self::tunnel::Tunnels;
-use super::endpoints::Endpoint;
 use super::retirement::Retirement;
 use super::route::{Attempt, NoRoute, Route};
 use super::{Links, Upstream};
@@ -224,9 +223,8 @@ impl Upstream {
         of_service().unwrap_or(false)
     }
 
-    /// Whether `endpoint` is in this cluster, or the link to its cluster works.
-    pub(crate) fn reaches(&self, endpoint: &Endpoint) -> bool {
-        let cluster = &endpoint.labels.cluster;
+    /// Whether `cluster` is this one, or the link to it works.
+    pub(crate) fn reaches(&self, cluster: &ClusterId) -> bool {
         *cluster == self.process.cluster || works(link(&self.links.borrow(), cluster).state)
     }
 

@@ -117,7 +117,7 @@ pub(super) async fn find(
 
     let choice = choice(session, target, target.selector(session, head));
     // The order of the endpoints is as old as the request, and a link may have failed since.
-    let is_reachable = |endpoint: &Endpoint| session.upstream.reaches(endpoint);
+    let is_reachable = |endpoint: &Endpoint| session.upstream.reaches(&endpoint.labels.cluster);
     let elsewhere = if visited.last().is_some_and(|tried| !is_reachable(tried)) {
         endpoints.choose_reachable(is_reachable, choice, &mut process.rng())
     } else if is_last_retry {
@@ -172,9 +172,10 @@ pub(super) fn reachable(
     endpoints: &Endpoints,
 ) -> Option<Arc<Endpoint>> {
     let upstream = &session.upstream;
+    let is_reachable = |endpoint: &Endpoint| upstream.reaches(&endpoint.labels.cluster);
     let choice = choice(session, target, None);
 
-    endpoints.choose_reachable(|one| upstream.reaches(one), choice, &mut upstream.process.rng())
+    endpoints.choose_reachable(is_reachable, choice, &mut upstream.process.rng())
 }
 
 /// A connection for the copy of a request whose first try still waits.

@@ -112,7 +112,7 @@ impl<'h> Hedge<'h> {
             // A tunnel falls silent before its link does, so the copy may have gone to the lost cluster too.
             let fetched = tokio::select! {
                 fetched = lease.connection.fetch(&head) => fetched,
-                other = self.alternative(|| !upstream.reaches(&lease.endpoint)) => {
+                other = self.alternative(|| !upstream.reaches(&lease.endpoint.labels.cluster)) => {
                     chosen = other;
                     continue;
                 }
@@ -129,7 +129,7 @@ impl<'h> Hedge<'h> {
     }
 
     fn is_silent(&self) -> bool {
-        self.connection.is_silent() || !self.session.upstream.reaches(&self.first)
+        self.connection.is_silent() || !self.session.upstream.reaches(&self.first.labels.cluster)
     }
 
     /// The best endpoint that can be reached, as soon as one `is_needed`.
