@@ -7,6 +7,7 @@ use tombolo_clusterset::mesh::GATEWAY_PORT;
 use tombolo_clusterset::model::endpoint::Readiness;
 use tombolo_clusterset::{ClusterId, LinkState, ServiceKey, Snapshot};
 use tombolo_pool::links::Target;
+use tombolo_tunnel::monitor::Cadence;
 use tombolo_wire::local::LinkTable;
 
 /// How a sidecar reaches other clusters.
@@ -30,13 +31,12 @@ impl Topology {
     #[must_use]
     pub fn targets(&self, snapshot: &Snapshot, reported: &LinkTable) -> BTreeMap<ClusterId, Target> {
         let target = |cluster: &ClusterId, addresses| {
-            (
-                cluster.clone(),
-                Target {
-                    addresses,
-                    ..Target::default()
-                },
-            )
+            let target = Target {
+                addresses,
+                cadence: cadence(reported, cluster),
+                ..Target::default()
+            };
+            (cluster.clone(), target)
         };
 
         match self {
@@ -86,6 +86,17 @@ impl Topology {
             (Self::Local, Some(LinkState::Suspect | LinkState::Down)) => vec![cluster, own],
             (Self::Local, _) => vec![own, cluster],
         }
+    }
+}
+
+/// How often the sidecar probes its own tunnels to `cluster`, if it has any.
+///
+/// They stay open for a while after a failure, but calls bypass them once the gateway's link is up again. With slow probes they
+/// would still look healthy in the next failure, and keep calls in the lost cluster.
+fn cadence(reported: &LinkTable, cluster: &ClusterId) -> Cadence {
+    match reported.get(cluster).map(|link| link.state) {
+        Some(LinkState::Up) => Cadence::Fast,
+        _ => Cadence::Usual,
     }
 }
 

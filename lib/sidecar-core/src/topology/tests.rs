@@ -1,5 +1,6 @@
 use super::*;
 use tombolo_test_support::fixtures::{self, cluster, key};
+use tombolo_wire::convert::LinkReport;
 
 #[test]
 fn a_pod_uses_the_ready_gateways_of_its_own_cluster() {
@@ -34,4 +35,31 @@ fn a_pod_uses_the_ready_gateways_of_its_own_cluster() {
         [expected],
         "the Service has a new address"
     );
+}
+
+#[test]
+fn tunnels_that_calls_bypass_are_probed_fast() {
+    let cadence_with = |state: Option<LinkState>| {
+        let report = |state| LinkReport {
+            cluster: cluster("gke"),
+            state,
+            load: Default::default(),
+            reset_after: None,
+            relay: None,
+            rtt: None,
+            transport: String::new(),
+            peer: String::new(),
+            reversed: false,
+            reason: String::new(),
+        };
+        let reported = LinkTable::from_iter(state.map(|state| (cluster("gke"), report(state))));
+        let targets = Topology::Local.targets(&fixtures::snapshot(), &reported);
+
+        assert_eq!(targets["home"].cadence, Cadence::Usual);
+        targets["gke"].cadence
+    };
+
+    assert_eq!(cadence_with(Some(LinkState::Up)), Cadence::Fast);
+    assert_eq!(cadence_with(Some(LinkState::Down)), Cadence::Usual);
+    assert_eq!(cadence_with(None), Cadence::Usual);
 }
