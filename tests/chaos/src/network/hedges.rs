@@ -17,9 +17,6 @@ use tombolo_lab::{Cluster, Clusterset, Lab, Port, Protocol, Service};
 /// A more distant cluster with the same service. It answers all calls with 503.
 const STANDBY: Node = EKS;
 
-/// How long the GETs run before the gap.
-const BEFORE_GAP: Duration = Duration::from_millis(1_500);
-
 /// Long enough for an idle link to notice it, and too short for a reset.
 const GAP: Duration = Duration::from_millis(2_500);
 
@@ -75,11 +72,20 @@ pub async fn short_gap(lab: &mut Lab) -> Result<String> {
 async fn calls_in_gap(lab: &mut Lab, setup: Setup) -> Result<Vec<Call>> {
     let caller = start(lab, setup).await?;
     let slow = Request {
-        work: Some(BEFORE_GAP + GAP),
+        work: Some(GAP),
         ..Request::quick(CALL_LIMIT)
     };
+
+    let visits = || lab.server(SERVER, "web").visits().len();
+    let earlier_visits = visits();
     let gap = async {
-        sleep(BEFORE_GAP).await;
+        until("the server has all GETs", SETTLE_LIMIT, async || {
+            let arrived = visits() - earlier_visits;
+            ensure!(arrived >= CALLS, "it has {arrived}");
+            Ok(())
+        })
+        .await?;
+
         lab.network.impose(&[Fault::Isolated(SERVER)])?;
         sleep(GAP).await;
         lab.network.impose(&[])
