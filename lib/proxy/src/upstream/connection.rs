@@ -180,7 +180,7 @@ pub(crate) enum Response<'u> {
 
 /// The final head of a response. [`Connection::resume`] reads its body.
 #[derive(Debug)]
-pub(crate) struct Fetched {
+pub(crate) struct FinalHead {
     pub(crate) head: ResponseHead,
     /// None for HTTP/1.
     stream: Option<h2::RecvStream>,
@@ -330,7 +330,7 @@ impl Connection {
     }
 
     /// Sends a request without a body, and waits for the final head of its response.
-    pub(crate) async fn fetch(&mut self, request: &RequestHead) -> Result<Fetched, SendError> {
+    pub(crate) async fn fetch(&mut self, request: &RequestHead) -> Result<FinalHead, SendError> {
         let (_, mut response) = self.send(request).await?;
 
         let mut head = response.head(request).await?;
@@ -342,11 +342,11 @@ impl Connection {
             Response::Http2 { body, .. } => body,
             Response::Http1 { .. } | Response::Resumed { .. } => None,
         };
-        Ok(Fetched { head, stream })
+        Ok(FinalHead { head, stream })
     }
 
     /// Like [`Connection::send`], for the request that has `fetched` its response on this connection.
-    pub(crate) fn resume(&mut self, fetched: Fetched) -> (Sink<'_>, Response<'_>) {
+    pub(crate) fn resume(&mut self, fetched: FinalHead) -> (Sink<'_>, Response<'_>) {
         let (sink, body, keeps_alive) = match self {
             Self::Http1(connection) => {
                 let Http1 {

@@ -29,7 +29,7 @@ use crate::http::replay::Replay;
 use crate::http::target::Target;
 use crate::telemetry::Record;
 use crate::upstream::Placement;
-use crate::upstream::connection::{Connection, Fetched, SendError};
+use crate::upstream::connection::{Connection, FinalHead, SendError};
 use crate::upstream::endpoints::Endpoint;
 
 /// One try.
@@ -183,7 +183,7 @@ impl<'t> Try<'t> {
         &self,
         exchange: &mut Exchange<'_>,
         lease: &mut Lease,
-        fetched: Option<(Fetched, Instant)>,
+        fetched: Option<(FinalHead, Instant)>,
         replay: &mut Replay<'_>,
         retries: &Retries<'_>,
         record: &mut Record<'_>,

@@ -18,7 +18,7 @@ use super::connection::{self, Lease};
 use crate::codec::message::{Length, RequestHead};
 use crate::http::downstream::Session;
 use crate::http::target::Target;
-use crate::upstream::connection::Fetched;
+use crate::upstream::connection::FinalHead;
 use crate::upstream::endpoints::{Endpoint, Endpoints};
 use crate::upstream::retirement::Retirement;
 
@@ -31,7 +31,7 @@ const AGE_MAX: Duration = RESET_AFTER;
 #[derive(Debug)]
 pub(super) struct Winner {
     pub(super) lease: Lease,
-    pub(super) response: Fetched,
+    pub(super) response: FinalHead,
     pub(super) sent: Instant,
 }
 
