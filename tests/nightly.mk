@@ -335,14 +335,22 @@ istio-tools: $(ORACLE_PYTHON)
 	CGO_ENABLED=0 go -C tests/conformance/istio/generator build -mod=readonly -buildvcs=false -trimpath -gcflags='all=-N -l -dwarf=false' \
 	    -ldflags='-s -w' -o $(CACHE)/istio-generator .
 
+# Runs two stories with the releases $(1) in the cluster $(2), and with the flags $(3).
+define with_earlier
+	for earlier in $(1); do \
+	    TOMBOLO_EARLIER_BIN=$$earlier TOMBOLO_EARLIER_CLUSTER=$(2) \
+	        $(RELEASED) $(CHAOS) --traffic-percent 30 --out target/chaos-earlier $(3) cluster-vanishes gateway-killed; \
+	done
+endef
+
+# The caller's proxies decide about failover. So the callers of a release get the budget that a clusterset of only that release
+# needs. In 0.4 and 0.5, a request on a kept connection waits for its reset, and the client may give up first.
 .PHONY: earlier
 earlier: build release $(RELEASES) ## Clusters of this version and of each release fail over to each other, and their sidecars call each other
-	for earlier in $(RELEASES); do \
-	    for cluster in aks-westeurope gke-us-central1; do \
-	        TOMBOLO_EARLIER_BIN=$$earlier TOMBOLO_EARLIER_CLUSTER=$$cluster \
-	            $(RELEASED) $(CHAOS) --traffic-percent 30 --out target/chaos-earlier cluster-vanishes gateway-killed; \
-	    done; \
-	done
+	$(call with_earlier,$(RELEASES),aks-westeurope)
+	$(call with_earlier,$(EARLIER),gke-us-central1)
+	$(call with_earlier,$(EARLIER_MESH) $(EARLIER_TUNNELS),gke-us-central1,--failover-ms 2000)
+	$(call with_earlier,$(EARLIER_STAND_INS) $(PREVIOUS),gke-us-central1,--failover-ms 6000 --failed 6)
 	for earlier in $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(PREVIOUS); do \
 	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) ONLY=earlier_sidecars_and_new_ones $(OWN_TESTS); \
 	done

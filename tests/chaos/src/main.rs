@@ -62,7 +62,7 @@ enum Command {
     },
 }
 
-/// How long and how heavy the stories are.
+/// How long, how heavy and how strict the stories are.
 #[derive(Debug, Clone, Copy, clap::Args)]
 struct Scale {
     /// Length of the soak in minutes
@@ -71,6 +71,36 @@ struct Scale {
     /// Send this part of each story's traffic and temporary exports
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(1..=100))]
     traffic_percent: u8,
+    /// Allow failover to take so long; for callers of an earlier release
+    #[arg(long)]
+    failover_ms: Option<u32>,
+    /// Allow so many more failed requests than the budget; for callers of an earlier release
+    #[arg(long, default_value_t = 0)]
+    failed: usize,
+}
+
+impl Scale {
+    fn to_args(self) -> Vec<String> {
+        let mut args = vec![
+            format!("--soak-minutes={}", self.soak_minutes),
+            format!("--traffic-percent={}", self.traffic_percent),
+            format!("--failed={}", self.failed),
+        ];
+        args.extend(self.failover_ms.map(|ms| format!("--failover-ms={ms}")));
+        args
+    }
+
+    fn apply(self, mut story: Story) -> Story {
+        let export_rate = &mut story.needs.export_rate;
+        export_rate.every = export_rate.every * 100 / u32::from(self.traffic_percent);
+        story.load = story.load.percent(self.traffic_percent);
+
+        story.budget.failed += self.failed;
+        if let Some(ms) = self.failover_ms {
+            story.budget.failover_p99_ms = Some(ms.into());
+        }
+        story
+    }
 }
 
 fn main() -> Result<ExitCode> {
@@ -145,18 +175,9 @@ async fn run_in_process(story: &Story, folder: &Path, commit: &str, scale: Scale
     }
     std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let folder_text = folder.to_string_lossy();
-    let minutes_text = scale.soak_minutes.to_string();
-    let percent_text = scale.traffic_percent.to_string();
-    let args = [
-        "run-one",
-        story.name,
-        "--out",
-        &folder_text,
-        "--soak-minutes",
-        &minutes_text,
-        "--traffic-percent",
-        &percent_text,
-    ];
+    let scale_args = scale.to_args();
+    let mut args = vec!["run-one", story.name, "--out", &folder_text];
+    args.extend(scale_args.iter().map(String::as_str));
     let soak = if story.share == Share::Soak {
         minutes(scale.soak_minutes)
     } else {
@@ -187,9 +208,7 @@ async fn run_one(name: &str, out: &Path, scale: Scale) -> Result<ExitCode> {
         bail!("no story `{name}`");
     };
     let folder = tempfile::Builder::new().prefix("tombolo-chaos-").tempdir()?;
-    let mut story = *story;
-    story.load = story.load.percent(scale.traffic_percent);
-    story.needs.export_rate.every = story.needs.export_rate.every * 100 / u32::from(scale.traffic_percent);
+    let story = scale.apply(*story);
     let soak_for = minutes(scale.soak_minutes);
     let outcome = harness::run(&story, folder.path(), soak_for).await;
     if outcome.verdict != Verdict::Passed {
