@@ -125,7 +125,7 @@ stories: build release ## All stories of failure but the soak
 .PHONY: network-seeds $(NETWORK_SEED_PARTS)
 network-seeds: $(NETWORK_SEED_PARTS) ## 100 generated links, beside plain TCP
 $(NETWORK_SEED_PARTS): network-seeds-%: build release
-	$(RELEASED) $(NETWORK_TEST) $$(seq $* $$(($* + 19)))
+	seq $* $$(($* + 19)) | $(RELEASED) xargs -P 4 -n 1 $(NETWORK_TEST)
 
 .PHONY: discovery-seeds discovery-seeds-0 discovery-seeds-50
 discovery-seeds: discovery-seeds-0 discovery-seeds-50 ## Brokers and agents on 100 generated links, a rolling restart, and a new broker for a full clusterset
