@@ -47,7 +47,7 @@ enum Command {
         #[arg(long, default_value = "target/chaos")]
         out: PathBuf,
         #[command(flatten)]
-        scale: Scale,
+        overrides: Overrides,
     },
     #[command(flatten)]
     Cases(Subject),
@@ -58,13 +58,13 @@ enum Command {
         #[arg(long)]
         out: PathBuf,
         #[command(flatten)]
-        scale: Scale,
+        overrides: Overrides,
     },
 }
 
 /// How long, how heavy and how strict the stories are.
 #[derive(Debug, Clone, Copy, clap::Args)]
-struct Scale {
+struct Overrides {
     /// Length of the soak in minutes
     #[arg(long, default_value_t = SOAK_MINUTES)]
     soak_minutes: u64,
@@ -79,7 +79,7 @@ struct Scale {
     failed: usize,
 }
 
-impl Scale {
+impl Overrides {
     fn to_args(self) -> Vec<String> {
         let mut args = vec![
             format!("--soak-minutes={}", self.soak_minutes),
@@ -120,10 +120,10 @@ fn main() -> Result<ExitCode> {
             names,
             share,
             out,
-            scale,
-        } => run(&chosen(&names, share)?, &repository().join(out), scale),
+            overrides,
+        } => run(&chosen(&names, share)?, &repository().join(out), overrides),
         Command::Cases(subject) => cases::run(&subject),
-        Command::RunOne { name, out, scale } => run_one(&name, &out, scale),
+        Command::RunOne { name, out, overrides } => run_one(&name, &out, overrides),
     }
 }
 
@@ -138,7 +138,7 @@ fn chosen(names: &[String], share: Share) -> Result<Vec<&'static Story>> {
 
 /// Runs each story in its own process and namespaces.
 #[tokio::main(flavor = "current_thread")]
-async fn run(stories: &[&Story], out: &Path, scale: Scale) -> Result<ExitCode> {
+async fn run(stories: &[&Story], out: &Path, overrides: Overrides) -> Result<ExitCode> {
     let binaries = Binaries::from_environment()?;
     let own = std::env::current_exe().context("cannot find this program")?;
     let commit = source::commit(&[binaries.current().to_owned(), own])?;
@@ -151,7 +151,7 @@ async fn run(stories: &[&Story], out: &Path, scale: Scale) -> Result<ExitCode> {
     let mut finished = Vec::new();
     for story in stories {
         let folder = out.join(story.name);
-        let run = run_in_process(story, &folder, &commit, scale).await?;
+        let run = run_in_process(story, &folder, &commit, overrides).await?;
         println!("{}", run.outcome.line());
         all_well &= run.outcome.verdict == Verdict::Passed;
         report::keep(&folder, &run)?;
@@ -169,17 +169,22 @@ async fn run(stories: &[&Story], out: &Path, scale: Scale) -> Result<ExitCode> {
 }
 
 /// Runs a story in its own process and namespaces. `folder` gets its files.
-async fn run_in_process(story: &Story, folder: &Path, commit: &str, scale: Scale) -> Result<StoryRun> {
+async fn run_in_process(
+    story: &Story,
+    folder: &Path,
+    commit: &str,
+    overrides: Overrides,
+) -> Result<StoryRun> {
     if folder.exists() {
         std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
     }
     std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let folder_text = folder.to_string_lossy();
-    let scale_args = scale.to_args();
+    let override_args = overrides.to_args();
     let mut args = vec!["run-one", story.name, "--out", &folder_text];
-    args.extend(scale_args.iter().map(String::as_str));
+    args.extend(override_args.iter().map(String::as_str));
     let soak = if story.share == Share::Soak {
-        minutes(scale.soak_minutes)
+        minutes(overrides.soak_minutes)
     } else {
         Duration::ZERO
     };
@@ -202,14 +207,14 @@ async fn run_in_process(story: &Story, folder: &Path, commit: &str, scale: Scale
 }
 
 #[tokio::main]
-async fn run_one(name: &str, out: &Path, scale: Scale) -> Result<ExitCode> {
+async fn run_one(name: &str, out: &Path, overrides: Overrides) -> Result<ExitCode> {
     sandbox::prepare()?;
     let Some(story) = stories::named(name) else {
         bail!("no story `{name}`");
     };
     let folder = tempfile::Builder::new().prefix("tombolo-chaos-").tempdir()?;
-    let story = scale.apply(*story);
-    let soak_for = minutes(scale.soak_minutes);
+    let story = overrides.apply(*story);
+    let soak_for = minutes(overrides.soak_minutes);
     let outcome = harness::run(&story, folder.path(), soak_for).await;
     if outcome.verdict != Verdict::Passed {
         report::keep_logs(&folder.path().join("logs"), out)?;
