@@ -58,6 +58,7 @@ impl Connections {
         }
 
         let request = head
+            .method(if request.is_post { "POST" } else { "GET" })
             .header("host", caller.address.to_string())
             .body(Body::default())?;
         if caller.kind == ClientKind::HalfClosing {

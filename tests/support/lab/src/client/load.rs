@@ -18,6 +18,8 @@ pub struct Request {
     pub deadline: Option<Duration>,
     /// Whether it gets 500 from any server.
     pub is_faulty: bool,
+    /// Whether HTTP/1 sends it as a POST, and not as a GET. Neither has a body.
+    pub is_post: bool,
 }
 
 /// The calls of one client. By default the loop is open: a call begins however many are waiting.
@@ -52,6 +54,7 @@ impl Request {
             work: Some(Duration::ZERO),
             deadline: Some(deadline),
             is_faulty: false,
+            is_post: false,
         }
     }
 }
@@ -63,6 +66,7 @@ impl From<&Call> for Request {
             work: call.work.map(Duration::from_secs_f64),
             deadline: Duration::try_from_secs_f64(call.patience).ok(),
             is_faulty: call.is_faulty,
+            is_post: false,
         }
     }
 }
@@ -139,6 +143,7 @@ impl Mix {
             work: Some(work),
             deadline: cancelled_after.or(self.deadline),
             is_faulty: false,
+            is_post: false,
         }
     }
 }
