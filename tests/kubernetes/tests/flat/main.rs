@@ -67,10 +67,12 @@ fn clusters_survive_outages_and_upgrades_and_leave() {
     outages::kill_api_server_during_change(&testbed, &[&local, &remote]);
     outages::stop_api_server(&testbed);
     outages::kill_etcd_during_change(&testbed, &[&local, &remote]);
-    outages::delete_derived_service(one, &local);
 
     membership.upgrade("c1", &[&local, &remote]);
     membership.leave_and_rejoin(&local);
+
+    // This comes last because calls fail when kube-proxy sees the deletion. After an outage, its watch can be a minute late.
+    outages::delete_derived_service(one, &local);
 }
 
 fn pass_conformance_suite(testbed: &Testbed, suite: &Suite) {
