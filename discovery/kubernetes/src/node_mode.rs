@@ -118,6 +118,19 @@ impl NodeTable {
         })
     }
 
+    /// The direct read that has confirmed that `pod` leaves, unless the watches show something newer.
+    ///
+    /// For example, the pod has joined again since that read, and leaves a second time. Its node agent would ignore the old read.
+    #[must_use]
+    pub fn current_confirmation(&self, pod: &NodePod) -> Option<Versions> {
+        let read = *self.confirmed.get(&pod.uid)?;
+        let namespaces = self.namespaces.as_ref()?;
+        let own = namespaces.get(&pod.namespace)?;
+        let newest = own.version.max(self.of_agents(namespaces).version);
+
+        (read.namespaces >= newest && read.pods >= pod.version).then_some(read)
+    }
+
     fn of_agents(&self, namespaces: &Namespaces) -> NamespaceState {
         let name = node_agent_namespace(self.system.as_str());
         namespaces.get(&name).cloned().unwrap_or_default()
@@ -248,6 +261,38 @@ mod tests {
                 .unwrap_err()
                 .contains("not on its node")
         );
+    }
+
+    #[test]
+    fn a_confirmation_holds_until_the_pod_or_its_namespaces_change() {
+        let read = Versions {
+            namespaces: 10,
+            pods: 20,
+        };
+
+        for (namespace, version, pod_version, expected) in [
+            ("plain", 10, 20, Some(read)),
+            ("shop", 11, 20, Some(read)),
+            ("plain", 11, 20, None),
+            ("tombolo-system-node", 11, 20, None),
+            ("plain", 10, 21, None),
+        ] {
+            let mut table = table();
+            table.confirmed = Arc::new([("plain-a".to_owned(), read)].into());
+            let namespaces = Arc::make_mut(table.namespaces.as_mut().unwrap());
+            namespaces.get_mut(namespace).unwrap().version = version;
+            let pod = NodePod {
+                version: pod_version,
+                ..table.pod("a", "plain-a").unwrap().clone()
+            };
+
+            let found = table.current_confirmation(&pod);
+
+            assert_eq!(
+                found, expected,
+                "{namespace} at {version}, the pod at {pod_version}"
+            );
+        }
     }
 
     #[test]

@@ -31,8 +31,8 @@ pub(super) async fn confirm(client: &Client, table: &watch::Sender<NodeTable>) {
         {
             let table = table.borrow();
             for pod in table.leaving() {
-                match table.confirmed.get(&pod.uid) {
-                    Some(versions) => _ = confirmed.insert(pod.uid.clone(), *versions),
+                match table.current_confirmation(pod) {
+                    Some(versions) => _ = confirmed.insert(pod.uid.clone(), versions),
                     None => _ = due.insert(pod.uid.clone(), pod.clone()),
                 }
             }

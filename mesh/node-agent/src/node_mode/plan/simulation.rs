@@ -163,9 +163,12 @@ impl Run {
             ..replica
         };
 
+        let watched = replica.namespaces.max(replica.pods);
+        let current = replica.confirmed_at.filter(|at| *at >= watched);
+
         self.replicas[number].confirmed_at = match asks(replica) {
             true => None,
-            false => replica.confirmed_at.or((!asks(direct)).then_some(newest)),
+            false => current.or((!asks(direct)).then_some(newest)),
         };
     }
 
@@ -246,7 +249,7 @@ impl Run {
         self.replicas[0] = Replica {
             namespaces: newest,
             pods: newest,
-            confirmed_at: None,
+            ..self.replicas[0]
         };
         self.confirm(0);
 

@@ -6,7 +6,7 @@ use serde_json::json;
 use tombolo_bed::{Cluster, ClusterSpec, Installation, Program, TOMBOLO_IMAGE, Testbed, tombolo_image};
 use tombolo_test_support::{binary, eventually, repository};
 
-use super::{assert_no_restarts, await_text, join, kubectl, pods, processes, set_policy};
+use super::{assert_no_restarts, await_text, join, kubectl, leave, pods, processes, set_policy};
 use crate::callers::Callers;
 use crate::{TIMEOUT, apply, start_joined};
 
@@ -38,6 +38,10 @@ fn the_mode_is_added_to_a_mesh_of_sidecars_and_removed() {
 
     kubectl(cluster, "label namespace shop tombolo.io/mesh-");
     assert!(!tombolo("get meshed --namespace shop --wait").contains("partly"));
+
+    // The pod joins and leaves again, faster than the agents look for pods that leave.
+    join(cluster, "shop");
+    leave(cluster, "shop");
 
     join(cluster, "shop");
     std::fs::write(folder.path().join("values.yaml"), "mesh: {nodeMode: false}").expect("a file");
