@@ -2,14 +2,18 @@
 
 pub(super) mod request;
 mod text;
+mod tries;
 
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde::Serialize;
+use tombolo_clusterset::ServicePort;
 use tombolo_clusterset::balance::explain::{Explanation, Question, explain};
-use tombolo_clusterset::balance::select::Rank;
+use tombolo_clusterset::balance::places::places;
+use tombolo_clusterset::balance::select::{Plan, Rank};
 use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::policy::balances_requests;
 use tombolo_clusterset::{ClusterId, ExportRecord, Label, Namespace, ServiceKey, ServiceName};
 
 use super::get::PortItem;
@@ -189,6 +193,8 @@ struct Port {
     port: PortItem,
     /// Endpoints in the order in which they are tried.
     order: Vec<Tier>,
+    /// The tries of an example call. Empty unless results can move the calls of this port between clusters.
+    tries: Vec<tries::Try>,
     left_out: Vec<Exclusion>,
     /// Why the gateway of `from` does not listen on this port; null if it does.
     listener_failure: Option<String>,
@@ -249,7 +255,8 @@ fn explain_service(
         family: None,
         from: &locality,
     };
-    let explanation = explain(snapshot, &exports, &question, &observed.signals())?;
+    let signals = observed.signals();
+    let explanation = explain(snapshot, &exports, &question, &signals)?;
     let Explanation {
         key,
         merge,
@@ -270,6 +277,15 @@ fn explain_service(
             cluster: cluster.to_string(),
             reason: why.to_owned(),
         }
+    };
+    let tries = |port: &ServicePort, plan: &Plan| {
+        let import = import.filter(|import| {
+            balances_requests(&import.spec, port, import.clusters.len()) && host.is_none()
+        })?;
+        Some(tries::of(
+            plan,
+            places(snapshot, import, &plan.tiers, &locality, &signals),
+        ))
     };
     let of_service = |listener: &&FailedListener| listener.service == key;
     let failed: Vec<FailedListener> = observed
@@ -329,17 +345,20 @@ fn explain_service(
         not_imported: not_imported.iter().map(reason).collect(),
         ports: ports
             .iter()
-            .map(|(port, plan)| explain_port(port, plan, host, &failed))
+            .map(|(port, plan)| {
+                explain_port(port, plan, host, &failed, tries(port, plan).unwrap_or_default())
+            })
             .collect(),
         findings,
     })
 }
 
 fn explain_port(
-    port: &tombolo_clusterset::ServicePort,
-    plan: &tombolo_clusterset::balance::select::Plan,
+    port: &ServicePort,
+    plan: &Plan,
     host: Option<&Host>,
     failed: &[FailedListener],
+    tries: Vec<tries::Try>,
 ) -> Port {
     let matches_host = |cluster: &ClusterId, endpoint: &tombolo_clusterset::Endpoint| {
         host.is_none_or(|host| host.matches(cluster, endpoint))
@@ -372,6 +391,7 @@ fn explain_port(
             port: port.port,
         },
         order: tiers.filter(|tier| !tier.endpoints.is_empty()).collect(),
+        tries,
         left_out: left
             .map(|(cluster, endpoint, reason)| Exclusion {
                 cluster: cluster.to_string(),

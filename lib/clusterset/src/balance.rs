@@ -12,6 +12,8 @@
 //!    [`local`] chooses.
 //! 4. If the connection fails or is slow, [`dispatch`] starts the next attempt.
 //!
+//! [`choice`] takes the first three steps for each try of a call.
+//!
 //! **Example.** `east` and `west` each have ten ready pods, and the caller is in `east`. The plan gives `east` all calls. One pod hangs:
 //! it is ejected, and the calls stay. All pods hang: the plan is unchanged, but the failover moves the calls to `west`. All pods become
 //! unready: the plan itself names `west`.
@@ -19,6 +21,7 @@
 //! [`served`] counts where the calls were served, [`moves`] reports that, and [`explain`] describes the plan.
 
 pub mod affinity;
+pub mod choice;
 pub mod dispatch;
 pub mod ejection;
 pub mod explain;

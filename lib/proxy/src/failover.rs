@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use tombolo_clusterset::balance::choice::Reason;
 use tombolo_clusterset::balance::failover::Failover;
 use tombolo_clusterset::balance::moves::{Cause, Move, MovedCalls};
 use tombolo_clusterset::balance::places::Place;
@@ -53,23 +53,23 @@ impl PortFailover {
         self.memory.lock().rule.set_places(places);
     }
 
-    /// The cluster of a new call that the plan has drawn for `planned`. None: the call stays there.
-    pub(crate) fn choose(&self, planned: &ClusterId, now: Instant, rng: &mut impl Rng) -> Option<ClusterId> {
-        let other = self.memory.lock().rule.choose(planned, rng)?.clone();
-        self.count_move(planned, &other, Cause::Overflow, now);
-        Some(other)
+    /// Calls `choose` with the rule, or with None if results must not move the request or flow.
+    pub(crate) fn with_rule<T>(&self, is_request: bool, choose: impl FnOnce(Option<&Failover>) -> T) -> T {
+        let may_move = if is_request {
+            self.moves_requests
+        } else {
+            self.moves_flows
+        };
+        let memory = may_move.then(|| self.memory.lock());
+
+        choose(memory.as_ref().map(|memory| &memory.rule))
     }
 
-    /// The cluster for the last retry of a call that has `failed` in its present one. None: there is no other.
-    pub(crate) fn choose_for_retry(&self, failed: &ClusterId, now: Instant) -> Option<ClusterId> {
-        let other = self.memory.lock().rule.choose_for_retry(failed)?.clone();
-        self.count_move(failed, &other, Cause::Overflow, now);
-        Some(other)
-    }
-
-    /// The plan has sent a call to `cluster`.
-    pub(crate) fn on_planned(&self, cluster: &ClusterId, now: Instant) {
-        if let Some(spill) = self.spill.as_ref().filter(|spill| !spill.usual.contains(cluster)) {
+    /// A try goes to `cluster`.
+    pub(crate) fn on_chosen(&self, cluster: &ClusterId, reason: Reason<'_>, now: Instant) {
+        if let Reason::MovedFrom(from) = reason {
+            self.count_move(from, cluster, Cause::Overflow, now);
+        } else if let Some(spill) = self.spill.as_ref().filter(|spill| !spill.usual.contains(cluster)) {
             self.count_move(&spill.from, cluster, Cause::Ejection, now);
         }
     }

@@ -15,7 +15,7 @@ mod upgrade;
 
 use std::pin::Pin;
 
-pub(crate) use self::downstream::{Dialler, Downstream, Public, Session};
+pub(crate) use self::downstream::{Dialler, Downstream, GatewayClient, Public, Role, Session};
 pub(crate) use self::exchange::{Exchange, NextStep, connect_ahead};
 pub(crate) use self::reply::{KeptResponse, Reply};
 pub(crate) use self::server::{HEAD_TIMEOUT, Handler, serve};

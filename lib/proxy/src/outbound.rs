@@ -38,7 +38,7 @@ use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::flow::detect::{self, Expectation, PATIENCE, Protocol, SILENCE};
 use crate::flow::{self, Client, Permit};
-use crate::http::{self, Downstream};
+use crate::http::{self, Downstream, Role};
 use crate::listen::Listeners;
 pub use crate::policies::Workload;
 use crate::telemetry::{Direction, End, FlowError, FlowRecord};
@@ -93,7 +93,7 @@ impl Outbound {
             upstream: Upstream::new(settings, Some(workload)),
             connections: ConnectionLimit::new(CONNECTIONS_MAX, CONNECTIONS_MAX),
             datagrams: ConnectionLimit::new(DATAGRAM_FLOWS_MAX, DATAGRAM_FLOWS_MAX),
-            own: Arc::default(),
+            own: Downstream::new(Role::Outbound),
         })
     }
 
@@ -241,7 +241,13 @@ impl Outbound {
         record: &FlowRecord<'_>,
     ) -> BoxFuture<'static, End> {
         let callee = record.info.callee.clone();
-        let mut requests = Requests::new(self, callee, record.info.client, version, Arc::default());
+        let mut requests = Requests::new(
+            self,
+            callee,
+            record.info.client,
+            version,
+            Downstream::new(Role::Outbound),
+        );
         requests.opened = record.began;
 
         Box::pin(http::serve(requests, stream))

@@ -53,6 +53,10 @@ impl Compiler {
         }
     }
 
+    pub(crate) fn has_workload(&self) -> bool {
+        self.workload.is_some()
+    }
+
     /// Compiles the policies of each new snapshot, for as long as the process runs.
     pub(crate) async fn run(&self, snapshots: &SnapshotFeed) {
         let mut snapshots = snapshots.receiver();

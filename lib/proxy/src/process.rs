@@ -45,6 +45,11 @@ impl Process {
         self.warnings.write(self.seams.clock.now(), line);
     }
 
+    /// A gateway has no workload, routes by no policy, and its calls to other clusters have no mTLS from pod to pod.
+    pub(crate) fn is_gateway(&self) -> bool {
+        !self.compiler.has_workload()
+    }
+
     pub(crate) fn now(&self) -> Instant {
         self.seams.clock.now().into_std()
     }

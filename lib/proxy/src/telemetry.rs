@@ -70,8 +70,6 @@ pub(crate) struct Telemetry {
     public: Mutex<public::Gateways>,
     /// For denied and audited calls.
     pub(crate) access_lines: LogLimit,
-    /// A gateway has no workload, and its calls to other clusters have no mTLS from pod to pod.
-    is_sidecar: bool,
     /// The zone of this process, as the endpoints of its pod or node show it.
     zone: ArcSwapOption<String>,
 }
@@ -82,11 +80,11 @@ impl Telemetry {
         metrics: Arc<dyn Metrics>,
         observer: Arc<Observer>,
         links: watch::Receiver<Arc<BTreeMap<ClusterId, Link>>>,
-        is_sidecar: bool,
     ) -> Self {
-        let drill_services_max = match is_sidecar {
-            true => SIDECAR_DRILL_SERVICES_MAX,
-            false => GATEWAY_DRILL_SERVICES_MAX,
+        let drill_services_max = if process.is_gateway() {
+            GATEWAY_DRILL_SERVICES_MAX
+        } else {
+            SIDECAR_DRILL_SERVICES_MAX
         };
         observer.set_trust_domain(process.identity.id().trust_domain().as_str());
         let ledger = Ledger::new(&observer.caller_name(), drill_services_max);
@@ -101,7 +99,6 @@ impl Telemetry {
             arrivals: Mutex::default(),
             public: Mutex::default(),
             access_lines: LogLimit::new(ACCESS_LINES, ACCESS_LINE_EVERY),
-            is_sidecar,
             zone: ArcSwapOption::empty(),
         }
     }

@@ -32,7 +32,7 @@ mod route;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -128,16 +128,13 @@ pub struct Upstream {
     remote_connections: RemoteConnections,
     /// See [`Settings::local_first`].
     pub(crate) local_first: bool,
-    /// Whether it routes by policies.
-    is_sidecar: bool,
 }
 
 impl Upstream {
     /// `workload` is that of a sidecar. A gateway has none, and leaves the choice among the endpoints of
     /// another cluster to its gateway.
     pub(crate) fn new(settings: Settings, workload: Option<Workload>) -> Arc<Self> {
-        let is_sidecar = workload.is_some();
-        let health = Health::new(is_sidecar);
+        let health = Health::new(workload.is_some());
 
         let process = Arc::new(Process {
             cluster: settings.cluster,
@@ -161,9 +158,7 @@ impl Upstream {
                 settings.metrics,
                 settings.observer,
                 settings.links.clone(),
-                is_sidecar,
             ),
-            is_sidecar,
             external: External::new(&process.seams.clock),
             connector: Connector::new(settings.tunnels, settings.own, &process),
             process,
@@ -234,7 +229,7 @@ impl Upstream {
         let sweep = async {
             loop {
                 tokio::time::sleep(SWEEP_EVERY).await;
-                self.sweep_connections(process.now());
+                self.sweep_connections(false);
                 self.pods.sweep(process.now());
                 self.external.sweep(&self.health, process.now());
             }
@@ -255,11 +250,12 @@ impl Upstream {
 
     /// Closes the connections that wait for a request. A tunnel ends only after its flows.
     pub(crate) fn close_idle(&self) {
-        self.sweep_connections(self.process.now() + retirement::AGE_MAX + SWEEP_EVERY);
+        self.sweep_connections(true);
     }
 
-    fn sweep_connections(&self, now: Instant) {
-        self.ports.in_use().iter().for_each(|port| port.sweep(now));
-        self.connector.sweep(now);
+    fn sweep_connections(&self, stops: bool) {
+        let now = self.process.now();
+        self.ports.in_use().iter().for_each(|port| port.sweep(stops, now));
+        self.connector.sweep(stops, now);
     }
 }

@@ -338,6 +338,8 @@ pub struct RetryOn {
     pub reset: bool,
     /// A try exceeded its time limit.
     pub timeout: bool,
+    /// Whether `reset` and `timeout` apply only to idempotent methods.
+    pub needs_idempotence: bool,
 }
 
 impl Backend {

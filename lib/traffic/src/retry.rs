@@ -1,6 +1,11 @@
 //! Decides whether a request is sent again.
 //!
-//! Without a policy, a request is only sent again if that cannot have a second effect.
+//! Without a policy, a request is sent again in only two cases:
+//!
+//! 1. It provably was not processed.
+//! 2. It is a read, and its reused connection has ended before the response. It is then *repeated* once.
+//!
+//! A write is never repeated, not even a PUT. Its first try may still arrive, and undo a later write.
 
 use std::time::Duration;
 
@@ -51,8 +56,10 @@ impl TryEnd {
 /// What is known about a request besides the outcome.
 #[derive(Debug, Clone, Copy)]
 pub struct Facts {
-    /// The request may be sent twice without a further effect.
+    /// Sending the request twice has the effect of sending it once (RFC 9110 §9.2.2).
     pub is_idempotent: bool,
+    /// The request is a read, and no earlier try can have been processed.
+    pub may_repeat: bool,
     /// Everything that was sent is still there.
     pub is_complete: bool,
     /// Tries so far, with the first one.
@@ -62,8 +69,10 @@ pub struct Facts {
 /// Why a request may be sent again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetryReason {
-    /// It cannot have a second effect.
-    Harmless,
+    /// The backend has not processed it.
+    Unprocessed,
+    /// It is a read that has lost its reused connection.
+    Repeat,
     /// A policy wants it. This counts against the budget.
     Wanted,
 }
@@ -74,23 +83,24 @@ pub fn again(policy: Option<&Retry>, facts: Facts, outcome: TryEnd) -> Option<Re
     if !facts.is_complete {
         return None;
     }
-    let is_harmless = match outcome {
-        TryEnd::NotProcessed => true,
-        TryEnd::LostReused => facts.is_idempotent,
-        TryEnd::Lost | TryEnd::TimedOut | TryEnd::Answered { .. } => false,
-    };
-    if is_harmless && facts.tries <= UNPROCESSED_MAX {
-        return Some(RetryReason::Harmless);
+
+    match outcome {
+        TryEnd::NotProcessed if facts.tries <= UNPROCESSED_MAX => Some(RetryReason::Unprocessed),
+        TryEnd::LostReused if facts.may_repeat => Some(RetryReason::Repeat),
+        _ => {
+            let policy = policy.filter(|policy| facts.tries <= policy.attempts)?;
+            wants(&policy.on, facts, outcome).then_some(RetryReason::Wanted)
+        }
     }
-    let policy = policy.filter(|policy| facts.tries <= policy.attempts)?;
-    (is_harmless || wants(&policy.on, outcome)).then_some(RetryReason::Wanted)
 }
 
-fn wants(on: &RetryOn, outcome: TryEnd) -> bool {
+fn wants(on: &RetryOn, facts: Facts, outcome: TryEnd) -> bool {
+    let may_run_twice = facts.is_idempotent || !on.needs_idempotence;
+
     match outcome {
         TryEnd::NotProcessed => true,
-        TryEnd::LostReused | TryEnd::Lost => on.reset,
-        TryEnd::TimedOut => on.timeout,
+        TryEnd::LostReused | TryEnd::Lost => on.reset && may_run_twice,
+        TryEnd::TimedOut => on.timeout && may_run_twice,
         TryEnd::Answered { status, grpc } => {
             on.codes.iter().any(|codes| codes.contains(&status))
                 || grpc.is_some_and(|code| on.grpc.contains(&code))
@@ -125,6 +135,7 @@ mod tests {
                 grpc: [14].into(),
                 reset: true,
                 timeout: false,
+                needs_idempotence: false,
             },
             backoff: 10 * MS,
             backoff_min: Duration::ZERO,
@@ -137,28 +148,54 @@ mod tests {
     }
 
     #[test]
-    fn without_a_policy_nothing_is_processed_twice() {
-        use RetryReason::Harmless;
-        let facts = |is_idempotent, tries| Facts {
-            is_idempotent,
+    fn without_a_policy_only_a_read_can_be_processed_twice() {
+        use RetryReason::{Repeat, Unprocessed};
+        let facts = |may_repeat, tries| Facts {
+            is_idempotent: true,
+            may_repeat,
             is_complete: true,
             tries,
         };
         let table = [
-            (false, 1, TryEnd::NotProcessed, Some(Harmless)),
+            (false, 1, TryEnd::NotProcessed, Some(Unprocessed)),
             (false, 4, TryEnd::NotProcessed, None),
-            (true, 1, TryEnd::LostReused, Some(Harmless)),
+            (true, 1, TryEnd::LostReused, Some(Repeat)),
             (false, 1, TryEnd::LostReused, None),
             (true, 1, TryEnd::Lost, None),
             (true, 1, TryEnd::TimedOut, None),
             (true, 1, answered(503), None),
         ];
-        for (is_idempotent, tries, outcome, expected) in table {
+        for (may_repeat, tries, outcome, expected) in table {
             assert_eq!(
-                again(None, facts(is_idempotent, tries), outcome),
+                again(None, facts(may_repeat, tries), outcome),
                 expected,
                 "{outcome:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_route_repeats_only_idempotent_requests_after_a_reset_or_a_timeout() {
+        let mut route = policy();
+        route.on.timeout = true;
+        route.on.needs_idempotence = true;
+
+        for (outcome, retries_post) in [
+            (TryEnd::Lost, false),
+            (TryEnd::LostReused, false),
+            (TryEnd::TimedOut, false),
+            (answered(503), true),
+        ] {
+            let retries = |is_idempotent| {
+                let facts = Facts {
+                    is_idempotent,
+                    may_repeat: false,
+                    is_complete: true,
+                    tries: 1,
+                };
+                again(Some(&route), facts, outcome).is_some()
+            };
+            assert_eq!([true, false].map(retries), [true, retries_post], "{outcome:?}");
         }
     }
 
@@ -167,6 +204,7 @@ mod tests {
         let policy = policy();
         let facts = |tries| Facts {
             is_idempotent: false,
+            may_repeat: false,
             is_complete: true,
             tries,
         };

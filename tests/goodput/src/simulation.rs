@@ -164,12 +164,13 @@ impl<'s> Simulation<'s> {
 
         let pod = match (scenario.clients.way, connection.first()) {
             (Way::Database, Some(pod)) => *pod,
-            _ => self.choose(call, proxy, &[], call.at),
+            _ => self.choose(call, proxy, &[], &connection, call.at),
         };
-        let now = self.start + Duration::from_secs_f64(call.at);
-        let pod = proxy.map_or(pod, |proxy| self.proxies[proxy].kept_pod(&connection, pod, now));
-        if proxy.is_some() && scenario.clients.way.keeps_connections() && !connection.contains(&pod) {
-            connection.push(pod);
+        if proxy.is_some() && scenario.clients.way.keeps_connections() {
+            match connection.iter_mut().find(|kept| kept.cluster == pod.cluster) {
+                Some(kept) => *kept = pod,
+                None => connection.push(pod),
+            }
         }
 
         let result = self.send(self.made.len(), call, proxy, pod, call.at);
@@ -183,13 +184,14 @@ impl<'s> Simulation<'s> {
         });
     }
 
-    fn choose(&mut self, call: &Call, proxy: Option<usize>, tried: &[Pod], time: f64) -> Pod {
+    fn choose(&mut self, call: &Call, proxy: Option<usize>, tried: &[Pod], kept: &[Pod], time: f64) -> Pod {
         if let Some(proxy) = proxy {
             let view = &mut self.views[call.origin];
             view.advance(self.scenario, time);
             return self.proxies[proxy].choose(
                 view,
                 tried,
+                kept,
                 self.start + Duration::from_secs_f64(time),
                 &mut self.rng,
             );
@@ -274,7 +276,7 @@ impl<'s> Simulation<'s> {
             let mut earlier = std::mem::take(&mut self.made[index].earlier);
             earlier.push(pod);
 
-            let pod = self.choose(call, proxy, &earlier, time);
+            let pod = self.choose(call, proxy, &earlier, &[], time);
             let result = self.send(index, call, proxy, pod, time);
             self.made[index] = MadeCall {
                 call,

@@ -296,7 +296,7 @@ impl Run {
         service: &ServiceKey,
         policy: Option<&Retry>,
         budget: &Budget,
-        is_idempotent: bool,
+        is_read: bool,
         rng: &mut StdRng,
     ) -> Result<(), String> {
         let now = self.now;
@@ -311,15 +311,17 @@ impl Run {
         let mut processed = 0;
         for tries in 1.. {
             let outcome = outcome(rng);
+            let may_repeat = is_read && processed == 0;
             processed += u32::from(outcome != TryEnd::NotProcessed);
             let facts = Facts {
-                is_idempotent,
+                is_idempotent: is_read,
+                may_repeat,
                 is_complete: rng.random_bool(0.95),
                 tries,
             };
             match retry::again(policy, facts, outcome) {
                 None => break,
-                Some(RetryReason::Harmless) => {}
+                Some(RetryReason::Unprocessed | RetryReason::Repeat) => {}
                 Some(RetryReason::Wanted) if !spent.retry(budget, now) => break,
                 Some(RetryReason::Wanted) => {
                     log.push((now, true));
@@ -327,7 +329,7 @@ impl Run {
                 }
             }
         }
-        if processed > 1 && policy.is_none() && !is_idempotent {
+        if processed > 1 + u32::from(is_read) && policy.is_none() {
             return Err(format!(
                 "{service} processed a request {processed} times without a policy"
             ));

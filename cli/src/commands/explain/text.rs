@@ -174,6 +174,12 @@ fn port_lines(port: &Port, has_moves: bool) -> Vec<String> {
             ));
         }
     }
+    if let [first, repeat, last] = port.tries.as_slice() {
+        lines.push(format!(
+            "  for example: first try in {}; repeat in {}; last retry of a policy in {}",
+            first.cluster, repeat.cluster, last.cluster
+        ));
+    }
     if !port.left_out.is_empty() {
         lines.push("  excluded:".to_owned());
     }

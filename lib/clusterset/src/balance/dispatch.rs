@@ -4,7 +4,8 @@
 //! it never moves. Gateway and sidecar make different attempts, but follow the same schedule.
 //!
 //! A server with a full accept queue is silent, but it will answer. So a flow that must not be split among clusters leaves a
-//! cluster only if all its attempts there have failed, or if the link to it is lost.
+//! cluster only if all its attempts there have failed, or if the link to it is lost. The same holds before a flow enters a
+//! drained cluster, and before a flow with affinity leaves its endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -80,11 +81,9 @@ impl Dispatch {
         }
     }
 
-    /// Keeps the flow in a cluster that is only slow. `clusters` has the cluster of each attempt.
-    pub fn forbid_split<C: PartialEq>(&mut self, clusters: &[C]) {
-        self.barriers = (1..clusters.len())
-            .filter(|at| clusters[*at] != clusters[at - 1])
-            .collect();
+    /// Lets the attempt `number` start only when the earlier ones have failed, or their link is lost.
+    pub fn hold_back(&mut self, number: usize) {
+        self.barriers.insert(number);
     }
 
     /// The next step.
@@ -158,7 +157,9 @@ mod tests {
         let start = Instant::now();
         let later = start + 10 * HEDGE_DELAY;
         let mut dispatch = Dispatch::new(4, start);
-        dispatch.forbid_split(&["east", "east", "west", "north"]);
+        // The attempts 0 and 1 are in one cluster.
+        dispatch.hold_back(2);
+        dispatch.hold_back(3);
 
         for (number, now) in [(0, start), (1, start + HEDGE_DELAY)] {
             assert_eq!(dispatch.poll(now), Step::Try(number));

@@ -4,13 +4,13 @@
 //! Only a request can show that an endpoint has recovered. So the choice is random, with odds by cost, and a
 //! difference in latency fades when nothing confirms it.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rand::Rng;
 
-use crate::model::call_result::{CallClass, CallEnd, CallResult};
+use crate::model::call_result::{CallEnd, CallResult};
 
 /// An estimate loses two thirds of its weight in this time. The largest difference is gone after three times
 /// as long.
@@ -25,25 +25,41 @@ const NOISE: Duration = Duration::from_millis(1);
 /// Latencies that differ by less than this factor count as equal.
 const TOLERANCE: f32 = 1.5;
 
-/// A failed request counts at least like such a slow one. Otherwise an endpoint that fails quickly would get
-/// most requests.
+/// A request that fails or gets a 4xx status counts at least like such a slow one. Otherwise an endpoint that
+/// does so quickly would get most requests.
 const FAILURE: Duration = Duration::from_secs(10);
 
 /// The odds are the ratio of the costs to this power: at twice the cost, an endpoint gets one of nine
 /// requests.
 const SHARPNESS: i32 = 3;
 
-/// A client keeps its endpoint down to this share of the requests against another one. That is at three times the cost.
-const KEPT_SHARE_MIN: f32 = 1.0 / 28.0;
+/// A client leaves its endpoint after so many failures in a row, of any client. Single errors happen everywhere.
+const KEPT_FAILURES_MAX: u32 = 3;
+
+/// It leaves if other clients run so many times more requests there than the other endpoint would have.
+const KEPT_REQUESTS_FACTOR: u32 = 3;
+
+/// It leaves if the share of 4xx is so much higher than that of the other endpoint. The pod may have lost its files.
+const KEPT_REJECTIONS_GAP: f32 = 0.5;
+
+/// That share is a moving average over so many requests.
+const REJECTIONS_MEMORY: f32 = 16.0;
 
 /// The load of one endpoint.
 #[derive(Debug, Default)]
 pub struct Load {
     pending: AtomicU32,
-    /// Whether the last request has failed, or was abandoned.
-    has_failed: AtomicBool,
+    results: Mutex<Results>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Results {
     /// None before the first response.
-    latency: Mutex<Option<Estimate>>,
+    latency: Option<Estimate>,
+    /// The last requests that have all failed, or were abandoned.
+    failures: u32,
+    /// The share of the recent requests that got a 4xx status.
+    rejections: f32,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -70,8 +86,8 @@ impl Load {
 
     /// The share of the requests that this endpoint should get if the choice is between it and `other`.
     fn share_against(&self, other: &Self, now: Instant) -> f32 {
-        let own = *self.latency();
-        let slower = match (own, *other.latency()) {
+        let own = self.results().latency;
+        let slower = match (own, other.results().latency) {
             (Some(own), Some(other)) => {
                 let difference = (own.log - other.log) * own.weight(now).min(other.weight(now));
                 (difference.abs() - TOLERANCE.ln()).max(0.0).copysign(difference)
@@ -82,9 +98,14 @@ impl Load {
         1.0 / (1.0 + (slower.exp() * busier).powi(SHARPNESS))
     }
 
-    /// Whether a client with a connection to this endpoint should use it, rather than open one to `other`.
-    pub fn keeps_client(&self, other: &Self, now: Instant) -> bool {
-        !self.has_failed.load(Ordering::Relaxed) && self.share_against(other, now) >= KEPT_SHARE_MIN
+    /// Whether a client with a connection to this endpoint should use it, rather than open one to `other`. Its `own_requests`
+    /// do not count, because they would move with it.
+    pub(super) fn keeps_client(&self, own_requests: u32, other: &Self) -> bool {
+        let own = *self.results();
+
+        own.failures < KEPT_FAILURES_MAX
+            && own.rejections <= other.results().rejections + KEPT_REJECTIONS_GAP
+            && self.pending().saturating_sub(own_requests) <= KEPT_REQUESTS_FACTOR * (other.pending() + 1)
     }
 
     /// A request begins.
@@ -99,27 +120,31 @@ impl Load {
 
     /// Learns from a request. Its wait is the time to the head of its response.
     pub fn observe(&self, result: CallResult, now: Instant) {
-        let has_failed = result.end.is_failure() || result.end == CallEnd::Abandoned;
-        self.has_failed.store(has_failed, Ordering::Relaxed);
+        let CallResult { end, wait } = result;
+        let mut results = self.results();
 
-        // An endpoint that fails or refuses work is quick, but must not attract more.
-        let latency = match result.end.class() {
-            CallClass::Failure | CallClass::RateLimit => result.wait.max(FAILURE),
-            _ => result.wait,
+        let is_served = end.is_success() || end.is_rejection();
+        results.failures = if is_served {
+            0
+        } else {
+            results.failures.saturating_add(1)
         };
+        results.rejections += (f32::from(end.is_rejection()) - results.rejections) / REJECTIONS_MEMORY;
+
+        let is_error = end.is_failure() || end.is_rejection();
+        let latency = if is_error { wait.max(FAILURE) } else { wait };
         let seen = (latency + NOISE).as_secs_f32().ln();
-        let mut estimate = self.latency();
-        let log = match *estimate {
+        let log = match results.latency {
             // The response would have taken longer.
-            Some(old) if seen < old.log && result.end == CallEnd::Abandoned => return,
+            Some(old) if seen < old.log && end == CallEnd::Abandoned => return,
             Some(old) => old.log + (seen - old.log) * (1.0 - old.weight(now)).max(SAMPLE_WEIGHT_MIN),
             None => seen,
         };
-        *estimate = Some(Estimate { log, updated: now });
+        results.latency = Some(Estimate { log, updated: now });
     }
 
-    fn latency(&self) -> MutexGuard<'_, Option<Estimate>> {
-        self.latency.lock().unwrap_or_else(PoisonError::into_inner)
+    fn results(&self) -> MutexGuard<'_, Results> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -174,25 +199,50 @@ mod tests {
         CallResult { end, wait }
     }
 
-    #[test]
-    fn a_client_leaves_only_an_endpoint_that_fails_or_is_much_busier() {
-        let now = Instant::now();
-        let own = Load::default();
-        let other = Load::default();
+    fn not_found(wait: Duration) -> CallResult {
+        let end = CallEnd::answered(404);
+        CallResult { end, wait }
+    }
 
-        for (result, is_kept) in [
-            (failure(MS), false),
-            (cancellation(SECOND), false),
-            (success(MS), true),
+    fn after(results: impl IntoIterator<Item = CallResult>) -> Load {
+        let load = Load::default();
+        let now = Instant::now();
+        results.into_iter().for_each(|result| load.observe(result, now));
+        load
+    }
+
+    #[test]
+    fn a_client_leaves_only_an_endpoint_that_fails_again_and_again() {
+        let healthy = Load::default();
+
+        for (results, is_kept) in [
+            (vec![failure(MS); 2], true),
+            (vec![failure(MS); 3], false),
+            (vec![cancellation(SECOND); 3], false),
+            ([failure(MS), failure(MS), success(MS)].repeat(10), true),
+            (vec![success(60 * SECOND); 10], true),
+            (vec![not_found(MS); 10], true),
+            (vec![not_found(MS); 11], false),
         ] {
-            own.observe(result, now);
-            assert_eq!(own.keeps_client(&other, now), is_kept, "{result:?}");
+            assert_eq!(
+                after(results.clone()).keeps_client(0, &healthy),
+                is_kept,
+                "{results:?}"
+            );
         }
 
-        own.begin();
-        assert!(own.keeps_client(&other, now));
-        (0..2).for_each(|_| own.begin());
-        assert!(!own.keeps_client(&other, now));
+        let lookup = || after(vec![not_found(MS); 100]);
+        assert!(lookup().keeps_client(0, &lookup()), "all pods answer 404");
+    }
+
+    #[test]
+    fn only_the_requests_of_other_clients_drive_a_client_away() {
+        let own = Load::default();
+        let idle = Load::default();
+        (0..24).for_each(|_| own.begin());
+
+        let is_kept = [24, 21, 20].map(|own_requests| own.keeps_client(own_requests, &idle));
+        assert_eq!(is_kept, [true, true, false]);
     }
 
     /// Two endpoints that get one request after the other. The second one always answers after `usual`.
@@ -259,7 +309,12 @@ mod tests {
 
     #[test]
     fn a_slow_failing_or_silent_endpoint_gets_few_requests() {
-        for trouble in [success(500 * MS), failure(MS), cancellation(SECOND)] {
+        for trouble in [
+            success(500 * MS),
+            failure(MS),
+            not_found(MS),
+            cancellation(SECOND),
+        ] {
             let share = Pair::new(20 * MS, 10 * MS).run(60 * SECOND, || trouble);
             assert!(share < 0.02, "{share}: {trouble:?}");
         }

@@ -71,7 +71,11 @@ pub fn places<C: Located>(
 }
 
 /// The index of a tier with healthy endpoints of `cluster`. Several tiers are drawn by their sizes.
-pub fn tier_in<C: Located>(tiers: &[Tier<C>], cluster: &ClusterId, rng: &mut impl Rng) -> Option<usize> {
+pub(super) fn tier_in<C: Located>(
+    tiers: &[Tier<C>],
+    cluster: &ClusterId,
+    rng: &mut impl Rng,
+) -> Option<usize> {
     let mut pods = 0;
     let mut chosen = None;
 
@@ -89,7 +93,8 @@ pub fn cluster_of<C: Located>(tier: &Tier<C>) -> Option<&ClusterId> {
     tier.candidates.first().map(|first| first.location().0)
 }
 
-fn healthy<C>(tiers: &[Tier<C>]) -> impl Iterator<Item = (usize, &Tier<C>)> {
+/// The tiers whose endpoints are healthy and in use, each with its index.
+pub(super) fn healthy<C>(tiers: &[Tier<C>]) -> impl Iterator<Item = (usize, &Tier<C>)> {
     tiers
         .iter()
         .enumerate()

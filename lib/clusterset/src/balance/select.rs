@@ -37,7 +37,8 @@ use crate::model::policy::{fails_back_gradually, is_local_first, min_ready};
 use crate::model::snapshot::{Import, ImportedCluster, Scope, Snapshot};
 use crate::peers::reachability::{Link, Verdict};
 
-pub use draw::{Draw, Located, draw, first_tier};
+pub(crate) use draw::first_tier;
+pub use draw::{Draw, Located, draw};
 pub(crate) use locality::Preference;
 pub use order::rtt_grains;
 pub(crate) use order::{nearest_first, verdict_over};
@@ -133,6 +134,21 @@ pub struct Tier<C = Candidate> {
     pub candidates: Vec<C>,
     /// Share of new flows after spill, in parts per 10,000. The shares of a plan that is not empty add up to 10,000.
     pub share: u32,
+    /// Other clusters are *equal* if their tiers have the same group. They are equally near, and no drain divides their calls.
+    pub group: Option<u16>,
+}
+
+impl<C> Tier<C> {
+    /// The same tier with other `candidates`.
+    #[must_use]
+    pub fn with<D>(&self, candidates: Vec<D>) -> Tier<D> {
+        Tier {
+            rank: self.rank,
+            candidates,
+            share: self.share,
+            group: self.group,
+        }
+    }
 }
 
 /// All eligible endpoints of a service port in tiers, and the ones that were left out.

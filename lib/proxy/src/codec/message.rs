@@ -266,10 +266,17 @@ impl RequestHead {
         self.method == method.as_bytes()
     }
 
-    /// Whether the request may be sent twice without a further effect (RFC 9110 §9.2.2).
+    /// Whether the request only reads, so that it may be repeated without a policy.
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(&*self.method, b"GET" | b"HEAD" | b"OPTIONS") && self.upgrade.is_none()
+    }
+
+    /// Whether sending the request twice has the effect of sending it once (RFC 9110 §9.2.2).
     pub(crate) fn is_idempotent(&self) -> bool {
-        let methods = ["GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"];
-        methods.iter().any(|method| self.is(method))
+        matches!(
+            &*self.method,
+            b"GET" | b"HEAD" | b"OPTIONS" | b"PUT" | b"DELETE" | b"TRACE"
+        )
     }
 
     /// Whether the request logs in with a scheme that authenticates the connection instead of the request

@@ -15,7 +15,7 @@ use crate::codec::Version;
 use crate::codec::h1::head::Malformed;
 use crate::codec::message::RequestHead;
 use crate::http::answer;
-use crate::http::{Downstream, Exchange, Handler, NextStep, Public, Session};
+use crate::http::{Downstream, Exchange, Handler, NextStep, Public, Role, Session};
 use crate::outbound::requests::Requests as Forwarder;
 use crate::outbound::routing::{self, Router};
 use crate::telemetry::{PublicCalls, Record};
@@ -44,7 +44,7 @@ impl Requests {
         calls: Arc<PublicCalls>,
     ) -> Self {
         let callee = Callee::Address(connection.local);
-        let downstream = Arc::new(Downstream::public(Public {
+        let downstream = Downstream::new(Role::Edge(Public {
             is_proxy: edge.is_proxy(connection.client),
             ..edge.public.clone()
         }));

@@ -88,7 +88,7 @@ impl<'s> Steps<'s> {
         router: Router<'_>,
         head: &mut RequestHead,
         record: &mut Record<'_>,
-    ) -> Step<Target<'static>> {
+    ) -> Step<Target> {
         record.client = self.client;
         record.is_secure = head.is_secure;
 
@@ -171,7 +171,7 @@ impl<'s> Steps<'s> {
         router: Router<'_>,
         head: &mut RequestHead,
         record: &mut Record<'_>,
-    ) -> Step<Target<'static>> {
+    ) -> Step<Target> {
         let gateway = &self.served.gateway;
         let (port, server_name) = self.place();
         let called = self.called;

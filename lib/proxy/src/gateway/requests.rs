@@ -26,7 +26,9 @@ use crate::callee::PortId;
 use crate::changes::Subscription;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
-use crate::http::{self, Dialler, Downstream, Exchange, Handler, NextStep, Session, Target};
+use crate::http::{
+    self, Dialler, Downstream, Exchange, GatewayClient, Handler, NextStep, Role, Session, Target,
+};
 use crate::stream::revocable;
 use crate::telemetry::{End, EndpointLabels, ErrorKind, FlowError, FlowRecord, Record};
 use crate::upstream::backends::Side;
@@ -40,10 +42,6 @@ pub const IDLE_GRACE: Duration = Duration::from_secs(1);
 /// A client is sent back to kube-proxy after one to two times this wait. Nodes need time for their new rules,
 /// and the local pods must not get all connections at once.
 const RETURN_AFTER: Duration = Duration::from_secs(4);
-
-/// A connection whose pod the other cluster has chosen takes requests for so long. This gateway would not
-/// notice that the pod goes.
-const UNNAMED_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// A client that sends requests to an import.
 #[derive(Debug)]
@@ -92,7 +90,7 @@ impl Requests {
 
         let requests = &connection.requests;
         let process = &requests.upstream.process;
-        let downstream = Arc::new(Downstream::of_gateway(connection.clone()));
+        let downstream = Downstream::new(Role::Gateway(GatewayClient::new(connection.clone())));
         let handler = RequestHandler {
             connection: Arc::clone(&connection),
             session: Session {
@@ -256,7 +254,7 @@ impl RequestHandler {
         record
     }
 
-    fn target(&self, head: &RequestHead) -> Result<Target<'_>, NoRoute> {
+    fn target(&self, head: &RequestHead) -> Result<Target, NoRoute> {
         let requests = &self.connection.requests;
         let snapshot = &requests
             .upstream
@@ -348,10 +346,6 @@ impl Dialler for Connection {
                     connected.attempt.labels(&upstream.process.cluster),
                     connected.attempts,
                 )));
-            }
-
-            if matches!(connected.attempt, Attempt::Cluster { endpoint: None, .. }) {
-                connected.retirement.by(upstream.process.now() + UNNAMED_AGE_MAX);
             }
 
             let lost = |error| FlowError::new(ErrorKind::NotConnected, error);

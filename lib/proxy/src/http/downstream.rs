@@ -14,9 +14,7 @@ use tokio::sync::Notify;
 
 use crate::codec::Version;
 use crate::codec::gzip::Compressor;
-use crate::codec::h2::settings::{
-    GATEWAY_WINDOW_OF_STREAM, WIDE_CONNECTIONS_MAX, WIDE_WINDOW_OF_STREAM, WINDOW_OF_STREAM,
-};
+use crate::codec::h2::settings::{GATEWAY_WINDOW_OF_STREAM, WINDOW_OF_STREAM};
 use crate::codec::h2::windows::WindowBudget;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
 use crate::telemetry::FlowError;
@@ -49,10 +47,7 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) struct Downstream {
     pub(crate) owner: Owner,
-    /// Set if the client can be anyone. It gets less time and memory then.
-    pub(crate) public: Option<Public>,
-    /// Set if the client has no sidecar, and calls through a gateway.
-    pub(crate) gateway: Option<Box<GatewayClient>>,
+    pub(crate) role: Role,
     dials: KeyedSemaphore<Attempt>,
     /// Dials that have ended, with or without a connection.
     dialled: AtomicU32,
@@ -66,6 +61,19 @@ pub(crate) struct Downstream {
     offered: Mutex<Option<Box<(Backend, Instant)>>>,
 }
 
+/// What this process is for the client.
+#[derive(Debug)]
+pub(crate) enum Role {
+    /// The client's own sidecar.
+    Outbound,
+    /// The sidecar of the server. The connections to this application belong to the client alone, and end with its own.
+    Inbound(Arc<Endpoint>),
+    /// The gateway of a client without a sidecar.
+    Gateway(Box<GatewayClient>),
+    /// The edge. The client can be anyone, so it gets less time and memory.
+    Edge(Public),
+}
+
 /// How a client of the edge is treated.
 #[derive(Debug, Clone)]
 pub(crate) struct Public {
@@ -77,14 +85,11 @@ pub(crate) struct Public {
     pub(crate) is_proxy: bool,
 }
 
-/// How a client of a gateway is treated. It shares no backend connection, and an HTTP/1 client gets only the
-/// responses of its servers.
+/// How a client of a gateway is treated. It shares no backend connection.
 #[derive(Debug)]
 pub(crate) struct GatewayClient {
     pub(crate) dialler: Arc<dyn Dialler>,
     pub(crate) pools: PrivatePools,
-    /// Each wide connection refers to it.
-    wide: Arc<()>,
     /// Each HTTP/2 connection refers to it. When the last one loses its server, the client gets GOAWAY. A gRPC
     /// channel then waits for a server, as it does without a gateway.
     connections: Arc<()>,
@@ -105,12 +110,21 @@ pub(crate) struct PinnedConnection {
     pub(crate) ends_client: bool,
 }
 
-impl Default for Downstream {
-    fn default() -> Self {
-        Self {
+impl GatewayClient {
+    pub(crate) fn new(dialler: Arc<dyn Dialler>) -> Box<Self> {
+        Box::new(Self {
+            dialler,
+            pools: PrivatePools::default(),
+            connections: Arc::default(),
+        })
+    }
+}
+
+impl Downstream {
+    pub(crate) fn new(role: Role) -> Arc<Self> {
+        Arc::new(Self {
             owner: Owner::default(),
-            public: None,
-            gateway: None,
+            role,
             dials: KeyedSemaphore::new(1),
             dialled: AtomicU32::new(0),
             going_away: Arc::default(),
@@ -118,66 +132,50 @@ impl Default for Downstream {
             is_new: AtomicBool::new(false),
             pinned: Mutex::default(),
             offered: Mutex::default(),
-        }
+        })
     }
-}
 
-impl Downstream {
-    /// For a client of the edge.
-    pub(crate) fn public(public: Public) -> Self {
-        Self {
-            public: Some(public),
-            ..Self::default()
+    /// Set for a client of the edge.
+    pub(crate) fn public(&self) -> Option<&Public> {
+        match &self.role {
+            Role::Edge(public) => Some(public),
+            _ => None,
         }
     }
 
-    /// For a client of a gateway.
-    pub(crate) fn of_gateway(dialler: Arc<dyn Dialler>) -> Self {
-        let pools = PrivatePools::default();
-        Self {
-            gateway: Some(Box::new(GatewayClient {
-                dialler,
-                pools,
-                wide: Arc::default(),
-                connections: Arc::default(),
-            })),
-            ..Self::default()
-        }
+    pub(crate) fn is_inbound(&self) -> bool {
+        matches!(self.role, Role::Inbound(_))
     }
 
     /// Calls `work` with the pool in which this client keeps its connections to `endpoint`.
     pub(crate) fn with_pool<T>(&self, endpoint: &Arc<Endpoint>, work: impl FnOnce(&Pool) -> T) -> T {
-        match &self.gateway {
-            Some(gateway) => work(&gateway.pools.find_or_add(endpoint)),
-            None => work(&endpoint.pool),
+        match &self.role {
+            Role::Gateway(gateway) => work(&gateway.pools.find_or_add(endpoint)),
+            _ => work(&endpoint.pool),
         }
     }
 
-    /// The options of a new HTTP/2 connection to a backend. `is_remote`: that is in another cluster.
-    pub(crate) fn backend_options(&self, is_remote: bool) -> Http2Options {
-        let gateway = self.gateway.as_ref().filter(|_| is_remote);
-        let wide = gateway.map(|gateway| Arc::clone(&gateway.wide));
-        // The client itself has one reference.
-        let wide = wide.filter(|wide| Arc::strong_count(wide) <= WIDE_CONNECTIONS_MAX + 1);
+    /// The options of a new HTTP/2 connection to a backend.
+    pub(crate) fn backend_options(&self) -> Http2Options {
+        let (follows_server, siblings) = match &self.role {
+            Role::Gateway(gateway) => (true, Some(Arc::clone(&gateway.connections))),
+            Role::Inbound(_) => (true, None),
+            Role::Outbound | Role::Edge(_) => (false, None),
+        };
 
         Http2Options {
-            window: if wide.is_some() {
-                WIDE_WINDOW_OF_STREAM
-            } else {
-                self.window()
-            },
-            wide,
-            going_away: self.gateway.is_some().then(|| Arc::clone(&self.going_away)),
-            siblings: (self.gateway.as_ref()).map(|gateway| Arc::clone(&gateway.connections)),
+            window: self.window(),
+            going_away: follows_server.then(|| Arc::clone(&self.going_away)),
+            siblings,
             growth: None,
         }
     }
 
-    /// The usual flow control window of each HTTP/2 request and response.
+    /// The first flow control window of each HTTP/2 request and response.
     pub(crate) fn window(&self) -> u32 {
-        match self.gateway {
-            Some(_) => GATEWAY_WINDOW_OF_STREAM,
-            None => WINDOW_OF_STREAM,
+        match self.role {
+            Role::Gateway(_) => GATEWAY_WINDOW_OF_STREAM,
+            _ => WINDOW_OF_STREAM,
         }
     }
 
@@ -193,10 +191,18 @@ impl Downstream {
 
     /// Waits until no other request dials `endpoint`, because HTTP/2 requests can use its connection. None:
     /// such a dial has ended meanwhile. If it has failed, the waiting requests all dial at once, so that they
-    /// do not fail one after the other.
+    /// do not fail one after the other. The client of a gateway takes turns for a whole cluster, where it keeps one pod.
     pub(crate) async fn turn_to_dial(&self, endpoint: &Endpoint) -> Option<Permit<Attempt>> {
+        let way = match self.role {
+            Role::Gateway(_) => Attempt::Cluster {
+                cluster: endpoint.labels.cluster.clone(),
+                endpoint: None,
+            },
+            _ => endpoint.attempt.clone(),
+        };
+
         let before = self.dialled.load(Ordering::Relaxed);
-        let permit = self.dials.acquire(endpoint.attempt.clone()).await;
+        let permit = self.dials.acquire(way).await;
         (!permit.has_waited || self.dialled.load(Ordering::Relaxed) == before).then_some(permit)
     }
 

@@ -5,7 +5,6 @@ mod connection;
 mod failure;
 mod fault;
 mod feedback;
-mod hedge;
 mod progress;
 mod upload;
 
@@ -15,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tombolo_clusterset::balance::choice::Purpose;
 use tombolo_observability::call::Cause;
 use tombolo_traffic::model::{Retry, ServicePolicy};
 use tombolo_traffic::retry::{self, Facts, RetryReason, TryEnd};
@@ -24,7 +24,7 @@ use self::connection::Visited;
 use self::failure::{Event, Failure, TryError, UNPROCESSED_HEADER};
 use super::answer::{self, LocalResponse};
 use super::boxed;
-use super::downstream::Session;
+use super::downstream::{Role, Session};
 use super::replay::{ReadCount, Replay};
 use super::reply::Reply;
 use super::target::Target;
@@ -75,7 +75,7 @@ impl Exchange<'_> {
     pub(crate) async fn forward(
         &mut self,
         session: &Session,
-        target: &Target<'_>,
+        target: &Target,
         record: &mut Record<'_>,
         mirror: Mirror<'_>,
     ) -> io::Result<NextStep> {
@@ -112,7 +112,7 @@ impl Exchange<'_> {
     pub(crate) async fn send_copy(
         &mut self,
         session: &Session,
-        target: &Target<'_>,
+        target: &Target,
         permit: &RequestPermit<'_>,
         record: &mut Record<'_>,
     ) {
@@ -145,7 +145,7 @@ impl Exchange<'_> {
     async fn fail(
         &mut self,
         session: &Session,
-        target: &Target<'_>,
+        target: &Target,
         failure: Failure,
         record: &mut Record<'_>,
     ) -> io::Result<NextStep> {
@@ -158,18 +158,27 @@ impl Exchange<'_> {
             session.downstream.going_away.notify_one();
         }
 
-        let is_transparent = target.dedicated.is_some() && !record.is_from_sidecar();
-        let is_at_gateway = session.downstream.gateway.is_some();
+        if failure.event == Some(Event::Invalid) {
+            session.upstream.process.warn(|suppressed| {
+                tracing::warn!(service = %target.port.id.service, failure.reason, suppressed, "response not passed on");
+            });
+        }
+
+        let is_transparent = session.downstream.is_inbound() && !record.is_from_sidecar();
+        let is_at_gateway = matches!(session.downstream.role, Role::Gateway(_));
         match (failure.event, &mut self.reply) {
             (None, Reply::Http1 { .. }) if is_at_gateway => {
                 record.answered_here(&mut answer.head, answer.cause, &[]);
                 return Err(io::Error::other(failure.reason));
             }
-            (Some(_), Reply::Http1 { .. }) if is_at_gateway => {}
+            (Some(Event::Close | Event::IdleClose), Reply::Http1 { .. }) if is_at_gateway => {}
             // The client may repeat the request. Its new connection fails until a server is there.
             (None, Reply::Http2(respond, _)) if is_at_gateway && failure.status == 503 => {
                 session.downstream.retire();
                 respond.send_reset(h2::Reason::REFUSED_STREAM);
+            }
+            (Some(Event::Unprocessed), Reply::Http2(respond, _)) => {
+                respond.send_reset(h2::Reason::REFUSED_STREAM)
             }
             (Some(Event::Reset(code)), Reply::Http2(respond, _)) => respond.send_reset(code),
             (Some(Event::Refusal), Reply::Http2(respond, _)) if is_transparent => {
@@ -196,7 +205,7 @@ impl Exchange<'_> {
     async fn send_with_retries(
         &mut self,
         session: &Session,
-        target: &Target<'_>,
+        target: &Target,
         running: &RequestPermit<'_>,
         read: &ReadCount,
         record: &mut Record<'_>,
@@ -208,7 +217,7 @@ impl Exchange<'_> {
 
         let mut replay = Replay::new(read, self.body.is_over());
         // The streams of gRPC are often silent.
-        replay.must_move = session.downstream.public.is_some() && !self.head.is_grpc();
+        replay.must_move = session.downstream.public().is_some() && !self.head.is_grpc();
 
         let deadline = target.timeouts().request.filter(|limit| !limit.is_zero());
         let deadline = deadline.map(|limit| session.upstream.process.now() + limit);
@@ -219,10 +228,14 @@ impl Exchange<'_> {
             budget: target.policy(),
             running,
             is_idempotent: self.head.is_idempotent(),
+            // The sidecar of a server passes the end of its connection on. Otherwise both sidecars would repeat.
+            may_repeat: self.head.is_read()
+                && (!session.downstream.is_inbound() || matches!(self.reply, Reply::Kept(_))),
             read,
             tries: 0,
             visited: Visited::new(),
             last_reason: None,
+            processed: None,
         };
         target.port.counts.retries.request();
 
@@ -232,25 +245,20 @@ impl Exchange<'_> {
 
             let attempt = Try::begin(session, target, deadline);
             let tried = boxed(|| attempt.run(self, &mut replay, &mut retries, record));
-            let failed = match tried.await {
-                Ok(after) => break Ok(after),
-                Err(failed) => failed,
+            let failure = match tried.await {
+                Err(TryError::Backend(failure)) => failure,
+                ended => break ended,
             };
 
-            let TryError::Backend(Failure {
-                again: Some(again),
-                reason,
-                ..
-            }) = &failed
-            else {
-                break Err(failed);
-            };
-            let Some(pause) = retries.pause(*again, deadline) else {
-                break Err(failed);
+            let next = failure
+                .again
+                .and_then(|again| Some((again, retries.pause(again, deadline)?)));
+            let Some((again, pause)) = next else {
+                break Err(retries.final_failure(failure).into());
             };
 
-            retries.last_reason = Some(*again);
-            record.try_failed(reason);
+            record.try_failed(&failure.reason);
+            retries.on_failed(failure, again);
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
@@ -298,10 +306,10 @@ impl Exchange<'_> {
 /// Opens an HTTP/2 connection for the first requests of a client. An error has the reason.
 pub(crate) async fn connect_ahead(
     session: &Session,
-    target: &Target<'_>,
+    target: &Target,
     head: &RequestHead,
 ) -> Result<(), String> {
-    let found = connection::find(session, target, head, &mut Visited::new(), false).await;
+    let found = connection::find(session, target, head, &mut Visited::new(), Purpose::First).await;
     found.map(drop).map_err(|failure| failure.reason)
 }
 
@@ -313,31 +321,63 @@ pub(super) struct Retries<'r> {
     budget: &'r ServicePolicy,
     running: &'r RequestPermit<'r>,
     is_idempotent: bool,
+    /// Whether the request is a read that this process may repeat.
+    may_repeat: bool,
     read: &'r ReadCount,
     tries: u32,
     /// Endpoints that were tried.
     visited: Visited,
     /// Why the present try is made. None for the first one.
     last_reason: Option<RetryReason>,
+    /// The last try that a server may have processed.
+    processed: Option<Box<Failure>>,
 }
 
 impl Retries<'_> {
-    /// Whether the present try is the last one that the policy asks for.
-    fn is_last_retry(&self) -> bool {
-        self.last_reason == Some(RetryReason::Wanted)
-            && self.policy.is_some_and(|policy| self.tries > policy.attempts)
+    fn purpose(&self) -> Purpose {
+        let is_repeat = self
+            .processed
+            .as_ref()
+            .is_some_and(|earlier| earlier.again == Some(RetryReason::Repeat));
+
+        match self.last_reason {
+            None => Purpose::First,
+            Some(RetryReason::Wanted) if self.policy.is_some_and(|policy| self.tries > policy.attempts) => {
+                Purpose::LastRetry
+            }
+            Some(RetryReason::Wanted) => Purpose::Retry,
+            Some(_) if is_repeat => Purpose::Repeat,
+            Some(_) => Purpose::Resend,
+        }
+    }
+
+    fn on_failed(&mut self, failure: Failure, again: RetryReason) {
+        self.last_reason = Some(again);
+        if !failure.is_unprocessed() {
+            self.processed = Some(Box::new(failure));
+        }
+    }
+
+    /// What the client learns. It must not take the request for unprocessed if an earlier try may have run.
+    fn final_failure(&mut self, last: Failure) -> Failure {
+        let earlier = self.processed.take().filter(|earlier| {
+            let tells_unprocessed = last.event.is_some() || earlier.again == Some(RetryReason::Repeat);
+            last.is_unprocessed() && tells_unprocessed
+        });
+        earlier.map_or(last, |earlier| *earlier)
     }
 
     /// Whether to send the request again after `outcome`.
     fn again(&self, outcome: TryEnd) -> Option<RetryReason> {
         let facts = Facts {
             is_idempotent: self.is_idempotent,
+            may_repeat: self.may_repeat && self.processed.is_none(),
             is_complete: self.read.is_kept(),
             tries: self.tries,
         };
         let again = retry::again(self.policy, facts, outcome)?;
         let now = self.session.upstream.process.now();
-        let is_allowed = again == RetryReason::Harmless
+        let is_allowed = again != RetryReason::Wanted
             || (!self.running.has_ended() && self.port.counts.retries.retry(&self.budget.budget, now));
         is_allowed.then_some(again)
     }

@@ -198,7 +198,7 @@ async fn read_head(reader: &mut Reader) -> Result<Option<(RequestHead, Connectio
 }
 
 fn idle_max(session: &Session) -> Duration {
-    match &session.downstream.public {
+    match session.downstream.public() {
         Some(public) if !public.is_proxy => PUBLIC_IDLE_MAX,
         _ => IDLE_MAX,
     }
@@ -237,7 +237,7 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     let handler = Arc::new(handler);
     let session = handler.session();
     let gathered = Gathered::new(stream);
-    let settings = match session.downstream.public.is_some() {
+    let settings = match session.downstream.public().is_some() {
         true => settings::public_server(),
         false => settings::server(session.downstream.window()),
     };
@@ -320,7 +320,7 @@ struct Uploads {
 impl Uploads {
     /// None for other clients. Their connections have room for all streams.
     fn of(session: &Session) -> Option<Self> {
-        let budget = session.downstream.public.as_ref()?.windows.clone();
+        let budget = session.downstream.public()?.windows.clone();
 
         Some(Self {
             bodies: Bodies::default(),
@@ -363,8 +363,7 @@ async fn serve_stream(
     let stall_max = handler
         .session()
         .downstream
-        .public
-        .as_ref()
+        .public()
         .map(|public| public.stall_max);
 
     let head = convert::request_head(&request);

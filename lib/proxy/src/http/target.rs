@@ -16,19 +16,15 @@ use super::downstream::Session;
 use crate::codec::message::{Headers, RequestHead, ResponseHead};
 use crate::codec::{Version, translate};
 use crate::upstream::backend_tls::BackendClient;
-use crate::upstream::endpoints::Endpoint;
 use crate::upstream::port::Port;
 
 /// Where a request goes.
 #[derive(Debug)]
-pub(crate) struct Target<'t> {
+pub(crate) struct Target {
     pub(crate) rule: Option<Arc<Rule>>,
     pub(crate) port: Arc<Port>,
     /// The backend of the rule. None for the service that was called.
     pub(crate) backend: Option<Backend>,
-    /// An endpoint whose connections belong to this client alone, and end with its own. The endpoints of
-    /// `port` do not count then.
-    pub(crate) dedicated: Option<&'t Arc<Endpoint>>,
     /// Whether the client's connection ends if the backend cannot be reached. The client then resolves its
     /// name again.
     pub(crate) ends_client_at_failure: bool,
@@ -72,7 +68,7 @@ impl HeaderChange {
     }
 }
 
-impl Target<'_> {
+impl Target {
     pub(crate) fn new(
         session: &Session,
         head: &RequestHead,
@@ -96,7 +92,6 @@ impl Target<'_> {
             rule,
             port,
             backend,
-            dedicated: None,
             ends_client_at_failure: false,
             leaves_cluster: false,
             tls: None,

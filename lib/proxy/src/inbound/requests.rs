@@ -17,7 +17,7 @@ use super::probe::{self, Scheme};
 use crate::codec::Version;
 use crate::codec::body::Body;
 use crate::codec::message::RequestHead;
-use crate::http::{Exchange, Handler, KeptResponse, NextStep, Reply, Session, Target};
+use crate::http::{Downstream, Exchange, Handler, KeptResponse, NextStep, Reply, Role, Session, Target};
 use crate::telemetry::Record;
 use crate::transport::opening::Content;
 use crate::upstream::endpoints::Endpoint;
@@ -38,8 +38,6 @@ pub(super) struct Requests {
     caller: Caller,
     /// The caller's identity as the application gets it.
     client_cert: Option<Bytes>,
-    /// The application, with connections for this caller alone.
-    endpoint: Arc<Endpoint>,
     session: Session,
 }
 
@@ -56,21 +54,18 @@ impl Requests {
             inbound: Arc::clone(inbound),
             client_cert: caller.client_cert(&process.identity),
             caller,
-            endpoint: Arc::new(endpoint),
             session: Session {
                 upstream: Arc::clone(inbound.upstream()),
                 client,
                 affinity: client.ip(),
                 version,
-                downstream: Arc::default(),
+                downstream: Downstream::new(Role::Inbound(Arc::new(endpoint))),
             },
         }
     }
 
-    fn target(&self, head: &RequestHead) -> Target<'_> {
-        let mut target = Target::new(&self.session, head, None, Arc::clone(&self.inbound.port), None);
-        target.dedicated = Some(&self.endpoint);
-        target
+    fn target(&self, head: &RequestHead) -> Target {
+        Target::new(&self.session, head, None, Arc::clone(&self.inbound.port), None)
     }
 
     /// Answers with the application's status. The kubelet has the time limit, and closes its connection then.

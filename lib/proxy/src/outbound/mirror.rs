@@ -31,12 +31,12 @@ pub(super) fn send(
     outbound: &Outbound,
     session: &Session,
     callee: &Callee,
-    target: &Target<'_>,
+    target: &Target,
     head: &RequestHead,
     body: &[Bytes],
 ) {
     let Some(rule) = &target.rule else { return };
-    let edge_route = session.downstream.public.as_ref().map(|_| rule.object.kind);
+    let edge_route = session.downstream.public().map(|_| rule.object.kind);
 
     for mirror in &rule.mirrors {
         if mirror.share.draw(&mut session.upstream.process.rng()) {

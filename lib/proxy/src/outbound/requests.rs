@@ -123,7 +123,7 @@ impl Requests {
         &self,
         session: &Session,
         exchange: &mut Exchange<'_>,
-        target: &Target<'_>,
+        target: &Target,
         record: &mut Record<'_>,
     ) -> io::Result<NextStep> {
         if record.labels.service.as_ref() != Some(&target.port.id.service) {

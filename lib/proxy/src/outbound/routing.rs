@@ -32,7 +32,7 @@ use crate::upstream::port::Port;
 use crate::upstream::{NoRoute, View};
 
 /// The target of a request, or a response of this process.
-pub(crate) type Routing = Result<Target<'static>, Box<LocalResponse>>;
+pub(crate) type Routing = Result<Target, Box<LocalResponse>>;
 
 /// Routes one request by one state of the clusterset.
 #[derive(Debug)]
@@ -187,7 +187,7 @@ impl<'r> Router<'r> {
 
     /// The target with all its addresses. If its rule asks for TLS that cannot be given, the request must not
     /// go out in another way.
-    pub(super) async fn complete_target(&self, mut target: Target<'static>, head: &RequestHead) -> Routing {
+    pub(super) async fn complete_target(&self, mut target: Target, head: &RequestHead) -> Routing {
         if let (Some(lookup), None) = (&target.port.lookup, &target.policy().refusal) {
             let port = Box::pin(self.session.upstream.resolve(lookup)).await;
             target.port = port.map_err(|error| unavailable(head, &error))?;
@@ -386,7 +386,7 @@ pub(crate) fn edge_port(snapshot: &Snapshot, backend: &Backend, is_of_istio: boo
 
 /// The version that a backend of the edge gets. Browsers speak HTTP/2 to the edge, but most applications do
 /// not.
-pub(crate) fn edge_version(target: &Target<'_>, head: &RequestHead, client: Version) -> Version {
+pub(crate) fn edge_version(target: &Target, head: &RequestHead, client: Version) -> Version {
     let kind = head.headers.get("content-type").unwrap_or_default();
     let is_grpc = client == Version::Http2 && head.is_grpc() && !kind.starts_with(b"application/grpc-web");
     let is_grpc_route = target

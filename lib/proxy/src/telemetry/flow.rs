@@ -133,7 +133,7 @@ impl<'t> FlowRecord<'t> {
             self.telemetry.ledger.lock().cancel(ticket);
         }
 
-        if self.telemetry.is_sidecar {
+        if !self.telemetry.process.is_gateway() {
             self.telemetry
                 .metrics
                 .connected(&self.info, None, 0, self.after());

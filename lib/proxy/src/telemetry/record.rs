@@ -115,20 +115,6 @@ impl Admission {
     }
 }
 
-impl Telemetry {
-    /// Lets a request name its caller, if a sidecar at `endpoint` reads that.
-    pub(crate) fn introduce(&self, endpoint: &EndpointLabels, head: &mut RequestHead) {
-        if !self.is_sidecar {
-            return;
-        }
-
-        head.headers.remove(PEER_HEADER);
-        if endpoint.security == Security::Mtls {
-            head.headers.push(PEER_HEADER.into(), self.observer.header());
-        }
-    }
-}
-
 impl<'t> Record<'t> {
     /// Counts the record as that of a request, notes the head as the client sent it, and continues its trace.
     pub(crate) fn count_request(&mut self, head: &mut RequestHead, settings: Option<&Settings>) {
@@ -302,7 +288,7 @@ impl<'t> Record<'t> {
             self.labels.cluster = Some(endpoint.cluster.clone());
             self.labels.version.clone_from(&endpoint.version);
             let is_tunnelled =
-                !self.telemetry.is_sidecar && endpoint.cluster != self.telemetry.process.cluster;
+                self.telemetry.process.is_gateway() && endpoint.cluster != self.telemetry.process.cluster;
             self.labels.security = if is_tunnelled {
                 Security::Tunnel
             } else {
@@ -320,7 +306,13 @@ impl<'t> Record<'t> {
                 .note_judged(ticket, |call| call.served_by = Some(endpoint.cluster.clone()));
         }
 
-        self.telemetry.introduce(endpoint, head);
+        if !self.telemetry.process.is_gateway() {
+            head.headers.remove(PEER_HEADER);
+            if endpoint.security == Security::Mtls {
+                head.headers
+                    .push(PEER_HEADER.into(), self.telemetry.observer.header());
+            }
+        }
     }
 
     /// Notes a try after which another one follows.
@@ -457,7 +449,7 @@ impl<'t> Record<'t> {
         }
 
         let telemetry = self.telemetry;
-        if !telemetry.is_sidecar
+        if telemetry.process.is_gateway()
             && let Some(service) = &self.labels.service
         {
             let bytes = [self.measured.request_bytes, self.measured.response_bytes];

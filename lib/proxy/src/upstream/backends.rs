@@ -110,6 +110,7 @@ pub(crate) fn unlisted(
             rank,
             candidates,
             share,
+            group: None,
         })
     };
     let tiers = [tier(Rank::Zone, SHARE_ALL, first), tier(Rank::Unhealthy, 0, last)];

@@ -80,8 +80,8 @@ impl Connector {
     }
 
     /// Ends the multiplexed connections that are old or unused, and the fallbacks that have expired.
-    pub(super) fn sweep(&self, now: Instant) {
-        self.multiplexed.sweep(now);
+    pub(super) fn sweep(&self, stops: bool, now: Instant) {
+        self.multiplexed.sweep(stops, now);
         self.fallbacks.sweep(now);
     }
 }
@@ -183,7 +183,7 @@ impl Upstream {
         };
 
         let connected = connected.map_err(|reasons| error::not_connected(&route.callee, &reasons))?;
-        if !self.is_sidecar && route.attempts[0].cluster().is_none() {
+        if self.process.is_gateway() && route.attempts[0].cluster().is_none() {
             self.note_local_flow(&route.callee, &connected.attempt);
         }
         Ok(connected)
@@ -204,28 +204,40 @@ impl Upstream {
         }
     }
 
-    /// Whether `route` may try another cluster while its first one is only slow. That would split the writes of a database. It would
-    /// also send a call that has failed over back to a cluster that accepts connections, but fails calls.
-    fn races_clusters(&self, route: &Route) -> bool {
-        let of_service = || {
-            let id = route.callee.service()?;
-            let snapshot = self.process.snapshots.current()?;
-            let service = snapshot.service(id.scope, &id.service)?;
+    /// Holds back the attempts of `route` that must not start while an earlier one is only slow.
+    ///
+    /// A race between clusters would split the writes of a database. It would also send a call that has failed over back to a
+    /// cluster that accepts connections, but fails calls. And under load, any race would break affinity, or reach a drained cluster.
+    fn hold_back(&self, route: &Route, dispatch: &mut Dispatch) {
+        let snapshot = self.process.snapshots.current();
+        let id = route.callee.service();
+        let port = id.and_then(|id| self.last_port(id));
+        let service = id
+            .zip(snapshot.as_ref())
+            .and_then(|(id, snapshot)| snapshot.service(id.scope, &id.service));
+        let cluster = |at: usize| route.attempts[at].cluster().unwrap_or(&self.process.cluster);
+
+        let has_affinity = port
+            .as_ref()
+            .is_some_and(|port| port.has_affinity(route.subset.as_deref()));
+        let may_enter = |other| {
+            let (id, service) = id.zip(service)?;
+            let is_drained = service.clusters.get(other)?.steering.is_drained();
+            let has_failed_over = port.as_ref().is_some_and(|port| port.all.is_standby(cluster(0)));
             let may_race = races_clusters(
                 &service.spec,
                 service.port(id.protocol, id.port)?,
                 route.version.is_some(),
             );
 
-            let first = route.attempts.first()?.cluster().unwrap_or(&self.process.cluster);
-            Some(may_race && !self.is_standby(id, first))
+            Some(may_race && !is_drained && !has_failed_over && !route.stays_in_cluster)
         };
-        of_service().unwrap_or(false)
-    }
 
-    /// Whether `cluster` is this one, or the link to it works.
-    pub(crate) fn reaches(&self, cluster: &ClusterId) -> bool {
-        *cluster == self.process.cluster || works(link(&self.links.borrow(), cluster).state)
+        for at in 1..route.attempts.len() {
+            if has_affinity || (cluster(at) != cluster(at - 1) && may_enter(cluster(at)) != Some(true)) {
+                dispatch.hold_back(at);
+            }
+        }
     }
 
     /// Records how a flow to the endpoint at `address` began.
@@ -251,9 +263,8 @@ async fn race_attempts(
     let attempts = &route.attempts;
     let mut links = upstream.links.clone();
     let mut dispatch = Dispatch::new(attempts.len(), process.now());
-    let clusters: Vec<Option<&ClusterId>> = attempts.iter().map(Attempt::cluster).collect();
-    if clusters.iter().any(|cluster| *cluster != clusters[0]) && !upstream.races_clusters(route) {
-        dispatch.forbid_split(&clusters);
+    if attempts.len() > 1 {
+        upstream.hold_back(route, &mut dispatch);
     }
     let mut pending = FuturesUnordered::new();
 
@@ -297,7 +308,9 @@ async fn race_attempts(
                     Err(error) => {
                         tracing::debug!(flow = %route.callee, ?attempt, %error, "attempt failed");
                         remote.remove(&number);
-                        dispatch.on_failed(number, error.may_try_elsewhere());
+                        let is_last_here = attempts.get(number + 1).map(Attempt::cluster) != Some(attempt.cluster());
+                        let stays = route.stays_in_cluster && is_last_here && (error.is_refusal() || error.blames_endpoint());
+                        dispatch.on_failed(number, error.may_try_elsewhere() && !stays);
                         if reasons.len() < REASONS_MAX {
                             reasons.push(error);
                         }

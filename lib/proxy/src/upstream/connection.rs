@@ -18,7 +18,7 @@ use tombolo_traffic::retry::TryEnd;
 use tombolo_tunnel::Gathered;
 
 pub(crate) use self::driver::Http2Options;
-use self::driver::{Driver, HandleState, takes_requests};
+use self::driver::{Driver, takes_requests};
 use super::connect::{Backend, OwnConnection};
 use super::counts::ConnectionPermit;
 use super::retirement::{Retirement, Signs};
@@ -27,8 +27,7 @@ use crate::codec::body::{Body, Sink};
 use crate::codec::h1::body::{BodyDecoder, Encoding};
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
 use crate::codec::h2::body::Receiver;
-use crate::codec::h2::growth::GROWN_STREAMS_MAX;
-use crate::codec::h2::settings::{self, STREAMS_MAX, WIDE_STREAMS_MAX};
+use crate::codec::h2::settings;
 use crate::codec::h2::{self as convert, of_h2};
 use crate::codec::message::{Length, RequestHead, ResponseHead};
 
@@ -43,10 +42,7 @@ pub(crate) struct Http1 {
     pub(crate) keeps_alive: bool,
     /// How long the connection may wait for it, if the server has named its own limit.
     pub(crate) idle_max: Option<Duration>,
-    pub(crate) retirement: Retirement,
-    /// See [`Connection::mark_tls`].
-    pub(crate) tls: u64,
-    allowance: Allowance,
+    pub(crate) terms: Terms,
     /// Marks the connection as one of this process while it lives.
     _own: Option<OwnConnection>,
     _open: Option<ConnectionPermit>,
@@ -65,63 +61,48 @@ pub(crate) enum Connection {
 pub(crate) struct Http2 {
     sender: SendRequest<Bytes>,
     /// Counts the handles.
-    handles: Arc<HandleState>,
-    pub(crate) retirement: Retirement,
-    /// See [`Connection::mark_tls`].
-    pub(crate) tls: u64,
-    allowance: Allowance,
+    handles: Arc<Mutex<SendRequest<Bytes>>>,
+    pub(crate) terms: Terms,
 }
 
-/// How many further requests a connection may carry. None: any number.
+/// Which requests a connection may carry.
 #[derive(Debug, Clone, Default)]
-struct Allowance(Option<Arc<AtomicI64>>);
+pub(crate) struct Terms {
+    pub(crate) retirement: Retirement,
+    /// The [`BackendClient`](super::backend_tls::BackendClient) that has opened the connection. 0: none.
+    pub(crate) tls: u64,
+    /// How many further requests. None: any number.
+    pub(crate) allowance: Option<Arc<AtomicI64>>,
+}
 
-impl Allowance {
+impl Terms {
     fn spend(&self) {
-        if let Some(left) = &self.0 {
+        if let Some(left) = &self.allowance {
             left.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    fn remains(&self) -> bool {
-        self.0
-            .as_ref()
-            .is_none_or(|left| left.load(Ordering::Relaxed) > 0)
+    fn allow_more(&self) -> bool {
+        (self.allowance.as_ref()).is_none_or(|left| left.load(Ordering::Relaxed) > 0)
     }
 }
 
 impl Http2 {
-    /// In the pool: whether the server accepts another request now.
-    pub(crate) fn has_room(&self) -> bool {
-        let most = match self.sender.current_max_send_streams() {
-            // The server has not sent its settings yet.
-            0 => STREAMS_MAX as usize,
-            most if self.handles.has_grown.load(Ordering::Relaxed) => most.min(GROWN_STREAMS_MAX),
-            most => most,
-        };
-        let most = if self.handles.is_wide {
-            most.min(WIDE_STREAMS_MAX)
-        } else {
-            most
-        };
-        Arc::strong_count(&self.handles) <= most
-    }
-
-    /// In the pool: whether the connection carries a request.
-    pub(crate) fn is_busy(&self) -> bool {
-        Arc::strong_count(&self.handles) > 1
+    /// In the pool: the requests that the connection carries, or that wait for the server's limit of streams.
+    pub(crate) fn requests(&self) -> usize {
+        Arc::strong_count(&self.handles) - 1
     }
 
     /// In the pool: whether the connection takes further requests.
     pub(crate) fn is_open(&mut self) -> bool {
-        self.allowance.remains() && takes_requests(&mut self.sender)
+        self.terms.allow_more() && takes_requests(&mut self.sender)
     }
 
     /// See [`Connection::send`].
     async fn send(&mut self, head: &RequestHead) -> Result<(Sink<'_>, Response<'_>), SendError> {
-        let Self {
-            sender, retirement, ..
-        } = self;
+        let Self { sender, terms, .. } = self;
+        terms.spend();
+
         let request = convert::request(head);
         let request = request
             .ok_or_else(|| SendError::Invalid(io::Error::other("the request has no form in HTTP/2")))?;
@@ -140,10 +121,8 @@ impl Http2 {
             Sink::Http2(stream, None)
         };
 
-        let signs = retirement
-            .signs
-            .as_deref()
-            .inspect(|signs| signs.on_request(tokio::time::Instant::now().into_std()));
+        let signs = terms.retirement.signs.as_deref();
+        signs.inspect(|signs| signs.on_request(tokio::time::Instant::now().into_std()));
 
         Ok((
             sink,
@@ -170,20 +149,6 @@ pub(crate) enum Response<'u> {
         body: Option<h2::RecvStream>,
         signs: Option<&'u Signs>,
     },
-    /// Its head has arrived already.
-    Resumed {
-        head: Box<ResponseHead>,
-        body: Body<'u>,
-        keeps_alive: bool,
-    },
-}
-
-/// The final head of a response. [`Connection::resume`] reads its body.
-#[derive(Debug)]
-pub(crate) struct FinalHead {
-    pub(crate) head: ResponseHead,
-    /// None for HTTP/1.
-    stream: Option<h2::RecvStream>,
 }
 
 /// A request could not be sent, or was not answered.
@@ -195,7 +160,10 @@ pub(crate) enum SendError {
     /// The connection failed before any byte of the response.
     #[error("the connection failed before the response: {0}")]
     Lost(#[source] io::Error),
-    /// The connection failed, or the response is not valid HTTP.
+    /// The connection failed within the head of the response.
+    #[error("the connection failed within the response: {0}")]
+    CutOff(#[source] io::Error),
+    /// The response is not valid HTTP, or exceeds a limit.
     #[error("the response is not valid: {0}")]
     Invalid(#[source] io::Error),
     /// The backend has reset the HTTP/2 stream.
@@ -209,7 +177,7 @@ impl SendError {
         match self {
             Self::NotProcessed(_) => TryEnd::NotProcessed,
             Self::Lost(_) if is_reused => TryEnd::LostReused,
-            Self::Lost(_) | Self::Invalid(_) | Self::Reset(_) => TryEnd::Lost,
+            Self::Lost(_) | Self::CutOff(_) | Self::Invalid(_) | Self::Reset(_) => TryEnd::Lost,
         }
     }
 
@@ -230,6 +198,7 @@ impl Connection {
         backend: Backend,
         version: Version,
         open: Option<ConnectionPermit>,
+        terms: Terms,
         options: Http2Options,
     ) -> io::Result<Self> {
         let (stream, own) = backend.into_stream()?;
@@ -241,9 +210,7 @@ impl Connection {
                 remaining: BodyDecoder::Nothing,
                 keeps_alive: true,
                 idle_max: None,
-                retirement: Retirement::default(),
-                tls: 0,
-                allowance: Allowance::default(),
+                terms,
                 _own: own,
                 _open: open,
             })));
@@ -252,11 +219,7 @@ impl Connection {
         let gathered = Gathered::new(stream);
         let handshake = settings::client(options.window).handshake(gathered.clone());
         let (sender, connection) = gathered.drive(handshake).await.map_err(of_h2)?;
-        let handles = Arc::new(HandleState {
-            sender: Mutex::new(sender.clone()),
-            has_grown: false.into(),
-            is_wide: options.wide.is_some(),
-        });
+        let handles = Arc::new(Mutex::new(sender.clone()));
 
         let driver = Driver {
             connection,
@@ -271,46 +234,8 @@ impl Connection {
         Ok(Self::Http2(Http2 {
             sender,
             handles,
-            retirement: Retirement::default(),
-            tls: 0,
-            allowance: Allowance::default(),
+            terms,
         }))
-    }
-
-    /// Lets the pool replace the connection when that is due. Running requests and a pinned client keep it.
-    pub(crate) fn retire(&mut self, retirement: Retirement) {
-        match self {
-            Self::Http1(connection) => connection.retirement = retirement,
-            Self::Http2(connection) => connection.retirement = retirement,
-        }
-    }
-
-    pub(crate) fn retirement(&self) -> &Retirement {
-        match self {
-            Self::Http1(connection) => &connection.retirement,
-            Self::Http2(connection) => &connection.retirement,
-        }
-    }
-
-    /// Notes which [`BackendClient`](super::backend_tls::BackendClient) has opened the connection. 0: none.
-    pub(crate) fn mark_tls(&mut self, id: u64) {
-        match self {
-            Self::Http1(connection) => connection.tls = id,
-            Self::Http2(connection) => connection.tls = id,
-        }
-    }
-
-    /// The connection, which ends after `most` requests.
-    pub(crate) fn limited(mut self, most: Option<u32>) -> Self {
-        *self.allowance() = Allowance(most.map(|most| Arc::new(i64::from(most).into())));
-        self
-    }
-
-    fn allowance(&mut self) -> &mut Allowance {
-        match self {
-            Self::Http1(connection) => &mut connection.allowance,
-            Self::Http2(connection) => &mut connection.allowance,
-        }
     }
 
     /// Cancels the request. An HTTP/2 stream is reset when it is dropped.
@@ -322,66 +247,17 @@ impl Connection {
 
     /// Sends the head of a request. Returns where its body goes and where the response comes from.
     pub(crate) async fn send(&mut self, head: &RequestHead) -> Result<(Sink<'_>, Response<'_>), SendError> {
-        self.allowance().spend();
         match self {
             Self::Http1(connection) => connection.send(head).await,
             Self::Http2(connection) => connection.send(head).await,
         }
-    }
-
-    /// Sends a request without a body, and waits for the final head of its response.
-    pub(crate) async fn fetch(&mut self, request: &RequestHead) -> Result<FinalHead, SendError> {
-        let (_, mut response) = self.send(request).await?;
-
-        let mut head = response.head(request).await?;
-        while head.is_informational() {
-            head = response.head(request).await?;
-        }
-
-        let stream = match response {
-            Response::Http2 { body, .. } => body,
-            Response::Http1 { .. } | Response::Resumed { .. } => None,
-        };
-        Ok(FinalHead { head, stream })
-    }
-
-    /// Like [`Connection::send`], for the request that has `fetched` its response on this connection.
-    pub(crate) fn resume(&mut self, fetched: FinalHead) -> (Sink<'_>, Response<'_>) {
-        let (sink, body, keeps_alive) = match self {
-            Self::Http1(connection) => {
-                let Http1 {
-                    reader,
-                    writer,
-                    remaining,
-                    keeps_alive,
-                    ..
-                } = &mut **connection;
-                let encoding = Encoding::Plain;
-                (
-                    Sink::Http1 { writer, encoding },
-                    Body::Http1 { reader, remaining },
-                    *keeps_alive,
-                )
-            }
-            Self::Http2(_) => (Sink::Closed, http2_body(fetched.stream), true),
-        };
-
-        let head = Box::new(fetched.head);
-        (
-            sink,
-            Response::Resumed {
-                head,
-                body,
-                keeps_alive,
-            },
-        )
     }
 }
 
 impl Http1 {
     /// Whether the connection is free for another request.
     pub(crate) fn can_serve_another(&self) -> bool {
-        self.allowance.remains()
+        self.terms.allow_more()
             && self.keeps_alive
             && self.remaining == BodyDecoder::Nothing
             && !self.reader.has_begun()
@@ -394,6 +270,8 @@ impl Http1 {
 
     /// See [`Connection::send`].
     async fn send(&mut self, head: &RequestHead) -> Result<(Sink<'_>, Response<'_>), SendError> {
+        self.terms.spend();
+
         let Self {
             reader,
             writer,
@@ -435,7 +313,7 @@ impl<'u> Response<'u> {
                 let read = reader.response(&request.method).await;
                 let (head, connection) = read.map_err(|error| match error {
                     HeadError::Connection(error) if !reader.has_begun() => SendError::Lost(error),
-                    HeadError::Connection(error) => SendError::Invalid(error),
+                    HeadError::Connection(error) => SendError::CutOff(error),
                     HeadError::Malformed(error) => SendError::Invalid(io::Error::other(error)),
                 })?;
                 **remaining = BodyDecoder::new(head.length, connection.is_chunked);
@@ -475,7 +353,6 @@ impl<'u> Response<'u> {
                     Err(error) => Err(SendError::of_h2(error)),
                 }
             }
-            Self::Resumed { head, .. } => Ok(ResponseHead::clone(head)),
         }
     }
 
@@ -484,7 +361,6 @@ impl<'u> Response<'u> {
         match self {
             Self::Http1 { keeps_alive, .. } => **keeps_alive,
             Self::Http2 { .. } => true,
-            Self::Resumed { keeps_alive, .. } => *keeps_alive,
         }
     }
 
@@ -494,16 +370,11 @@ impl<'u> Response<'u> {
             Self::Http1 {
                 reader, remaining, ..
             } => Body::Http1 { reader, remaining },
-            Self::Http2 { body, .. } => http2_body(body),
-            Self::Resumed { body, .. } => body,
+            Self::Http2 {
+                body: Some(stream), ..
+            } => Body::Http2(Receiver::new(stream)),
+            Self::Http2 { body: None, .. } => Body::Kept(Default::default()),
         }
-    }
-}
-
-fn http2_body(stream: Option<h2::RecvStream>) -> Body<'static> {
-    match stream {
-        Some(stream) => Body::Http2(Receiver::new(stream)),
-        None => Body::Kept(Default::default()),
     }
 }
 

@@ -1,17 +1,19 @@
-//! The balancer: chooses among the endpoints of a service port, for a flow or for a request. Pure.
+//! The endpoints of a service port, and the algorithms that pick one within a tier. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rand::Rng;
 use rand::seq::IteratorRandom;
+use tombolo_clusterset::balance::choice::{self, Call, Reason};
 use tombolo_clusterset::balance::dispatch::PENDING_MAX;
 use tombolo_clusterset::balance::load::{Load, least_latency, two_random};
-use tombolo_clusterset::balance::places::{cluster_of, tier_in};
-use tombolo_clusterset::balance::select::{Candidate, Draw, Located, Rank, Tier, draw, first_tier};
+use tombolo_clusterset::balance::places::cluster_of;
+use tombolo_clusterset::balance::select::{Candidate, Draw, LeftOut, Located, Rank, Tier, draw};
 use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::{ClusterId, balance::affinity};
 use tombolo_observability::workload::version;
@@ -45,8 +47,8 @@ pub(crate) struct Endpoint {
     pub(crate) labels: EndpointLabels,
     pub(crate) load: Load,
     pub(crate) pool: Pool,
-    /// When it joined a service that was in use.
-    pub(super) joined: OnceLock<Instant>,
+    /// When it last got ready in a service that was in use.
+    pub(super) joined: Mutex<Option<Instant>>,
     /// A random number. The endpoints with the lowest ones are within the aperture.
     lot: OnceLock<u64>,
 }
@@ -60,6 +62,8 @@ pub struct Endpoints {
     cluster: ClusterId,
     /// Best first.
     pub(super) tiers: Vec<Tier<Arc<Endpoint>>>,
+    /// Those that are not ready any more. They keep their connections.
+    pub(crate) unready: Vec<Arc<Endpoint>>,
     /// The endpoints of each tier in the order of their lots, once that is needed.
     by_lot: Vec<OnceLock<Vec<Arc<Endpoint>>>>,
     /// See [`Backends::platform`]. It is also the last tier.
@@ -83,8 +87,6 @@ pub struct Endpoints {
 pub struct Choice<'c> {
     /// The algorithm.
     pub how: &'c Balancing,
-    /// The value that selects an endpoint for session affinity or consistent hashing.
-    pub key: Option<IpAddr>,
     /// The requests to the port that run. None for a flow.
     pub running: Option<usize>,
     /// The present time.
@@ -100,6 +102,7 @@ impl Endpoints {
 
     /// The endpoints of `backends` that belong to `subset`. `known` keeps them across changes.
     pub(crate) fn new(backends: &Backends, subset: Option<&Subset>, known: &mut EndpointTable) -> Self {
+        let unready = unready(backends, subset, known);
         let mut keep = |new: Endpoint| match known.get(&new.attempt) {
             // With other labels, another pod has got the address.
             Some(old) if old.labels == new.labels => Arc::clone(old),
@@ -118,11 +121,7 @@ impl Endpoints {
             let candidates: Vec<_> = selected
                 .filter_map(|one| Endpoint::of(backends, one).map(&mut keep))
                 .collect();
-            tiers.extend((!candidates.is_empty()).then_some(Tier {
-                rank: tier.rank,
-                share: tier.share,
-                candidates,
-            }));
+            tiers.extend((!candidates.is_empty()).then(|| tier.with(candidates)));
         }
 
         let platform = backends.platform.clone().filter(|_| subset.is_none());
@@ -131,6 +130,7 @@ impl Endpoints {
         tiers.extend(platform.clone().map(|endpoint| Tier {
             rank: Rank::Unhealthy,
             share: 0,
+            group: None,
             candidates: vec![endpoint],
         }));
 
@@ -138,6 +138,7 @@ impl Endpoints {
             cluster: backends.cluster.clone(),
             by_lot: vec![OnceLock::new(); tiers.len()],
             tiers,
+            unready,
             platform,
             turn: AtomicUsize::new(0),
             warmup: None,
@@ -163,14 +164,9 @@ impl Endpoints {
     }
 
     /// The endpoints that are healthy, and in use.
-    fn usable(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
+    pub(crate) fn usable(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
         let usable = self.tiers.iter().filter(|tier| tier.rank < Rank::Drained(0));
         usable.flat_map(|tier| &tier.candidates)
-    }
-
-    /// Whether `endpoint` is healthy, and in use.
-    pub(crate) fn is_usable(&self, endpoint: &Endpoint) -> bool {
-        self.usable().any(|one| std::ptr::eq(&**one, endpoint))
     }
 
     /// Whether an endpoint outside `cluster` is healthy, and in use.
@@ -202,9 +198,13 @@ impl Endpoints {
             .any(|endpoint| endpoint.labels.cluster == *cluster)
     }
 
-    /// The attempts of a flow, in order. The gateway of another cluster chooses the endpoint there.
-    pub fn attempts(&self, choice: Choice<'_>, rng: &mut impl Rng) -> Vec<Attempt> {
-        let Some(first) = self.choose(choice, &[], rng) else {
+    /// The attempts of a flow, in order. The gateway of another cluster chooses the endpoint there. For `key`, see [`Call::key`].
+    pub fn attempts(&self, key: Option<IpAddr>, choice: Choice<'_>, rng: &mut impl Rng) -> Vec<Attempt> {
+        let call = Call {
+            key,
+            ..Call::default()
+        };
+        let Some((first, _)) = self.choose(&call, choice, rng) else {
             return Vec::new();
         };
 
@@ -222,123 +222,34 @@ impl Endpoints {
             1
         };
 
-        self.order(&first, choice.key, remote_max, rng)
+        self.order(&first, key, remote_max, rng)
             .into_iter()
             .map(attempt)
             .collect()
     }
 
-    /// The best endpoint. Endpoints in `tried` come only after all others.
-    pub(crate) fn choose(
-        &self,
+    /// The endpoint for the next try of `call`, and the reason. It counts a call that leaves its cluster.
+    pub(crate) fn choose<'e, R: Rng>(
+        &'e self,
+        call: &Call<'e, Endpoint>,
         choice: Choice<'_>,
-        tried: &[Arc<Endpoint>],
-        rng: &mut impl Rng,
-    ) -> Option<Arc<Endpoint>> {
-        let planned = first_tier(&self.tiers, choice.key, rng);
-        let moved = self.tier_after_failover(planned, choice, rng);
-        let first = moved.unwrap_or(planned);
-
-        let chosen = if tried.is_empty() {
-            self.choose_in_tier(self.aperture(first, choice, rng), choice, rng)
-                .cloned()
-        } else {
-            let is_new = |endpoint: &Arc<Endpoint>| !tried.iter().any(|tried| Arc::ptr_eq(tried, endpoint));
-            let others = self.tiers.iter().enumerate().filter(|(at, _)| *at != first);
-            let tiers = self
-                .tiers
-                .get(first)
-                .into_iter()
-                .chain(others.map(|(_, tier)| tier));
-
-            self.choose_among(tiers, is_new, choice, rng)
-                .or_else(|| tried.first().cloned())
-        }?;
-
-        if let Some(failover) = self.failover().filter(|_| moved.is_none()) {
-            failover.on_planned(&chosen.labels.cluster, choice.now);
-        }
-        Some(chosen)
-    }
-
-    /// An endpoint for a last retry, in another cluster than all earlier tries. None if the call cannot leave its cluster, or has
-    /// already done so.
-    pub(crate) fn choose_elsewhere(
-        &self,
-        choice: Choice<'_>,
-        tried: &[Arc<Endpoint>],
-        rng: &mut impl Rng,
-    ) -> Option<Arc<Endpoint>> {
-        let failed = &tried.first()?.labels.cluster;
-        if choice.key.is_some() || tried.iter().any(|one| one.labels.cluster != *failed) {
-            return None;
-        }
-
-        let other = self.failover()?.choose_for_retry(failed, choice.now)?;
-        self.choose_among(self.tiers.iter(), |one| one.labels.cluster == other, choice, rng)
-    }
-
-    /// The best endpoint that is healthy, in use, and `is_reachable`.
-    pub(crate) fn choose_reachable(
-        &self,
-        is_reachable: impl Fn(&Endpoint) -> bool,
-        choice: Choice<'_>,
-        rng: &mut impl Rng,
-    ) -> Option<Arc<Endpoint>> {
-        let usable = self.tiers.iter().filter(|tier| tier.rank < Rank::Drained(0));
-        self.choose_among(usable, |one| is_reachable(one), choice, rng)
-    }
-
-    /// A healthy endpoint of the nearest other cluster.
-    pub(crate) fn choose_remote(&self, choice: Choice<'_>, rng: &mut impl Rng) -> Option<Arc<Endpoint>> {
-        let mut tiers = self.tiers.iter();
-        let at = tiers.position(|tier| matches!(tier.rank, Rank::Remote(_)))?;
-        self.choose_in_tier(self.aperture(at, choice, rng), choice, rng)
-            .cloned()
-    }
-
-    /// Whether the plan treats both endpoints alike.
-    pub(super) fn are_in_one_tier(&self, one: &Arc<Endpoint>, other: &Arc<Endpoint>) -> bool {
-        let has =
-            |tier: &Tier<Arc<Endpoint>>, wanted| tier.candidates.iter().any(|own| Arc::ptr_eq(own, wanted));
-        one.labels.cluster == other.labels.cluster
-            && self.tiers.iter().any(|tier| has(tier, one) && has(tier, other))
-    }
-
-    /// The tier of a call that [`PortFailover`] moves out of the cluster of the tier `planned`.
-    fn tier_after_failover(&self, planned: usize, choice: Choice<'_>, rng: &mut impl Rng) -> Option<usize> {
-        let failover = self.failover()?;
-        let is_request = choice.running.is_some();
-        let may_move = if is_request {
-            failover.moves_requests
-        } else {
-            failover.moves_flows
+        rng: &mut R,
+    ) -> Option<(Arc<Endpoint>, Reason<'e>)> {
+        let pick = |at, some: &[Arc<Endpoint>], rng: &mut R| match call.key {
+            Some(key) => some.iter().max_by_key(|endpoint| endpoint.score(key)).cloned(),
+            None if call.tried.is_empty() => self.pick(self.aperture(at, choice, rng), choice, rng).cloned(),
+            None => self.pick(some, choice, rng).cloned(),
         };
-        if !may_move || choice.key.is_some() {
-            return None;
-        }
+        let Some(failover) = self.failover() else {
+            return choice::choose(&self.tiers, None, call, pick, rng);
+        };
 
-        let other = failover.choose(cluster_of(self.tiers.get(planned)?)?, choice.now, rng)?;
-        tier_in(&self.tiers, &other, rng)
-    }
-
-    /// The best endpoint of the first of `tiers` that has one which `may_use` accepts.
-    fn choose_among<'t>(
-        &self,
-        mut tiers: impl Iterator<Item = &'t Tier<Arc<Endpoint>>>,
-        may_use: impl Fn(&Arc<Endpoint>) -> bool,
-        choice: Choice<'_>,
-        rng: &mut impl Rng,
-    ) -> Option<Arc<Endpoint>> {
-        tiers.find_map(|tier| {
-            let usable: Vec<Arc<Endpoint>> = tier
-                .candidates
-                .iter()
-                .filter(|one| may_use(one))
-                .cloned()
-                .collect();
-            self.choose_in_tier(&usable, choice, rng).cloned()
-        })
+        let is_request = choice.running.is_some();
+        let (chosen, reason) = failover.with_rule(is_request, |rule| {
+            choice::choose(&self.tiers, rule, call, pick, rng)
+        })?;
+        failover.on_chosen(&chosen.labels.cluster, reason, choice.now);
+        Some((chosen, reason))
     }
 
     /// Whether only results can have sent a call to `cluster`.
@@ -362,21 +273,17 @@ impl Endpoints {
     /// The endpoints of the tier `at` among which a first try is balanced. A policy that names all of them
     /// gets all.
     fn aperture(&self, at: usize, choice: Choice<'_>, rng: &mut impl Rng) -> &[Arc<Endpoint>] {
-        let Some((tier, by_lot)) = self.tiers.get(at).zip(self.by_lot.get(at)) else {
-            return &[];
-        };
-        let all = &tier.candidates[..];
+        let all = &self.tiers[at].candidates[..];
 
         let size = choice
             .running
             .map_or(usize::MAX, |running| APERTURE_MIN.max(2 * running));
-        let needs_all =
-            choice.key.is_some() || matches!(choice.how, Balancing::RoundRobin | Balancing::Random);
+        let needs_all = matches!(choice.how, Balancing::RoundRobin | Balancing::Random);
         if size >= all.len() || needs_all || all[0].labels.cluster == self.cluster {
             return all;
         }
 
-        let by_lot = by_lot.get_or_init(|| {
+        let by_lot = self.by_lot[at].get_or_init(|| {
             let mut all = all.to_vec();
             all.sort_by_cached_key(|endpoint| *endpoint.lot.get_or_init(|| rng.random()));
             all
@@ -426,23 +333,22 @@ impl Endpoints {
     }
 
     /// An endpoint that warms up passes a part of its turns to older ones.
-    fn choose_in_tier<'e>(
+    fn pick<'e>(
         &self,
         endpoints: &'e [Arc<Endpoint>],
         choice: Choice<'_>,
         rng: &mut impl Rng,
     ) -> Option<&'e Arc<Endpoint>> {
-        let chosen = self.choose_by_algorithm(endpoints, choice, rng)?;
-        let Some(warmup) = self.warmup.filter(|_| choice.key.is_none()) else {
+        let chosen = self.pick_by_algorithm(endpoints, choice, rng)?;
+        let Some(warmup) = self.warmup else {
             return Some(chosen);
         };
 
         let weight = |endpoint: &Endpoint| {
-            let age = endpoint
-                .joined
-                .get()
-                .map(|joined| choice.now.saturating_duration_since(*joined));
-            age.map_or(1.0, |age| warmup.weight(age))
+            let joined = *endpoint.joined.lock();
+            joined.map_or(1.0, |joined| {
+                warmup.weight(choice.now.saturating_duration_since(joined))
+            })
         };
         let own = weight(chosen);
         if own >= 1.0 {
@@ -457,16 +363,12 @@ impl Endpoints {
         )
     }
 
-    fn choose_by_algorithm<'e>(
+    fn pick_by_algorithm<'e>(
         &self,
         endpoints: &'e [Arc<Endpoint>],
         choice: Choice<'_>,
         rng: &mut impl Rng,
     ) -> Option<&'e Arc<Endpoint>> {
-        if let Some(key) = choice.key {
-            return endpoints.iter().max_by_key(|endpoint| endpoint.score(key));
-        }
-
         match (choice.how, endpoints) {
             (_, []) => None,
             (_, [only]) => Some(only),
@@ -494,7 +396,7 @@ impl Endpoint {
             labels,
             load: Load::default(),
             pool: Pool::default(),
-            joined: OnceLock::new(),
+            joined: Mutex::default(),
             lot: OnceLock::new(),
         }
     }
@@ -524,10 +426,31 @@ impl Endpoint {
     }
 }
 
+impl AsRef<Load> for Endpoint {
+    fn as_ref(&self) -> &Load {
+        &self.load
+    }
+}
+
 impl Located for Endpoint {
     fn location(&self) -> (&ClusterId, IpAddr, u16) {
         (&self.labels.cluster, self.address.ip(), self.address.port())
     }
+}
+
+/// The `known` endpoints of `subset` that are not ready.
+fn unready(backends: &Backends, subset: Option<&Subset>, known: &EndpointTable) -> Vec<Arc<Endpoint>> {
+    let left_out = backends.plan.left_out.iter();
+    let unready: BTreeSet<(&ClusterId, IpAddr)> = left_out
+        .filter_map(|(cluster, endpoint, why)| {
+            Some((cluster, endpoint.as_ref().filter(|_| *why == LeftOut::NotReady)?))
+        })
+        .filter(|(cluster, endpoint)| subset.is_none_or(|subset| subset.contains(cluster, endpoint)))
+        .map(|(cluster, endpoint)| (cluster, endpoint.address))
+        .collect();
+
+    let is_unready = |one: &&Arc<Endpoint>| unready.contains(&(&one.labels.cluster, one.address.ip()));
+    known.values().filter(is_unready).cloned().collect()
 }
 
 /// The key of the client at `address` for session affinity. The clients of many sidecars have the same

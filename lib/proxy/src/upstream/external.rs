@@ -314,7 +314,7 @@ impl External {
         }
 
         for port in left {
-            port.sweep(now);
+            port.sweep(false, now);
         }
         self.first_calls.lock().sweep(now);
         self.names.sweep(is_old);

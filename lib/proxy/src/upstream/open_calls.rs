@@ -169,8 +169,8 @@ impl Upstream {
         }
     }
 
-    pub(super) fn current_port(&self, snapshot: &Arc<Snapshot>, id: &PortId) -> Option<Arc<Port>> {
-        let policies = self.is_sidecar.then(|| self.process.compiler.of(snapshot));
+    pub(crate) fn current_port(&self, snapshot: &Arc<Snapshot>, id: &PortId) -> Option<Arc<Port>> {
+        let policies = (!self.process.is_gateway()).then(|| self.process.compiler.of(snapshot));
         let view = View {
             snapshot,
             side: Side::Import,

@@ -1,7 +1,8 @@
 //! Connections to one endpoint that are used again.
 //!
 //! An HTTP/1 connection serves one request at a time, of any client. An HTTP/2 connection serves one client
-//! at a time, because its streams share windows and limits.
+//! at a time, because its streams share windows and limits. It gets all requests of that client: those above the
+//! server's limit of streams wait, as they do on a direct connection.
 //!
 //! A client that sends one request for each connection does not expect the risks of a used one. So its POST
 //! gets a new connection, which the server cannot have closed meanwhile, and no other client gets a
@@ -32,9 +33,6 @@ const WAITING_MAX: usize = 1024;
 /// So many connections may wait beside transfers. Each holds a connection to the application.
 const SKIPPED_MAX: usize = 8;
 
-/// Maximum number of HTTP/2 connections of one client to one endpoint.
-const HTTP2_MAX: usize = 16;
-
 /// Identifies a client while its connection is open.
 #[derive(Debug, Default)]
 pub(crate) struct Owner(Arc<()>);
@@ -44,10 +42,10 @@ pub(crate) struct Owner(Arc<()>);
 pub(crate) struct Demand<'o> {
     pub(crate) owner: &'o Owner,
     pub(crate) http2: bool,
-    /// See [`Connection::mark_tls`].
+    /// See [`Terms::tls`](super::connection::Terms::tls).
     pub(crate) tls: u64,
     /// Whether the request may be sent again if the connection fails.
-    pub(crate) is_idempotent: bool,
+    pub(crate) is_read: bool,
     /// Whether it is the first request of an HTTP/1 client's connection.
     pub(crate) is_first: bool,
     /// How long the connection may have waited.
@@ -114,19 +112,20 @@ impl Pool {
     }
 
     fn take_http1(&self, demand: Demand<'_>, now: Instant) -> Option<Box<Http1>> {
-        let oldest = match demand.is_idempotent {
-            true => demand.idle,
-            false => demand.idle.min(FRESH),
+        let oldest = if demand.is_read {
+            demand.idle
+        } else {
+            demand.idle.min(FRESH)
         };
         let fits = |entry: &Entry<Box<Http1>>| {
-            entry.connection.tls == demand.tls
-                && (demand.is_idempotent || !demand.is_first)
+            entry.connection.terms.tls == demand.tls
+                && (demand.is_read || !demand.is_first)
                 && (!entry.is_reserved || entry.belongs_to(demand.owner))
-                && !entry.connection.retirement.is_beside_transfer()
+                && !entry.connection.terms.retirement.is_beside_transfer()
         };
         let replaceable = |waiting: &[Entry<Box<Http1>>]| {
             let skipped =
-                (0..waiting.len()).filter(|at| waiting[*at].connection.retirement.is_beside_transfer());
+                (0..waiting.len()).filter(|at| waiting[*at].connection.terms.retirement.is_beside_transfer());
             (waiting.iter().position(Entry::is_orphan)).or_else(|| skipped.rev().nth(SKIPPED_MAX))
         };
 
@@ -137,12 +136,12 @@ impl Pool {
             let mut entry = waiting.remove(at);
             drop(waiting);
             let oldest = entry.connection.idle_max.map_or(oldest, |own| own.min(oldest));
-            if found.is_none() || entry.is_older(oldest, now) || self.signs.is_unanswered(now) {
+            if found.is_none() || entry.is_older(oldest, now) || self.signs.is_stuck(0, now) {
                 // The new connection replaces this one. A server with one thread accepts it only then.
                 return None;
             }
 
-            if !entry.connection.retirement.is_due(now) && entry.connection.is_quiet() {
+            if !entry.connection.terms.retirement.is_due(0, now) && entry.connection.is_quiet() {
                 return Some(entry.connection);
             }
         }
@@ -150,35 +149,22 @@ impl Pool {
 
     fn take_http2(&self, demand: Demand<'_>, now: Instant) -> Option<Http2> {
         let Demand { owner, tls, .. } = demand;
-        let mut all = self.http2.lock();
-        all.retain_mut(|entry| !entry.belongs_to(owner) || entry.connection.is_open());
+        let is_due = |connection: &Http2| connection.terms.retirement.is_due(connection.requests(), now);
+
         // A retired connection stays while it is busy, because it may be the only one that a limit of
         // connections allows.
-        all.retain(|entry| entry.connection.is_busy() || !entry.connection.retirement.is_due(now));
+        let mut all = self.http2.lock();
+        all.retain_mut(|entry| !entry.belongs_to(owner) || entry.connection.is_open());
+        all.retain(|entry| entry.connection.requests() > 0 || !is_due(&entry.connection));
 
-        let own = || {
-            all.iter()
-                .enumerate()
-                .filter(|(_, entry)| entry.belongs_to(owner) && entry.connection.tls == tls)
-                .filter(|(_, entry)| {
-                    let retirement = &entry.connection.retirement;
-                    !retirement.is_final(now) && !retirement.is_silent()
-                })
-        };
-        let with_room = || own().filter(|(_, entry)| entry.connection.has_room());
-        let free = with_room().find(|(_, entry)| !entry.connection.retirement.is_unanswered(now));
-        // A server with few streams or with long polls gets more connections, but not any number.
-        let at_limit = || {
-            own()
-                .nth(HTTP2_MAX - 1)
-                .map(|last| with_room().next().unwrap_or(last))
-        };
-        let found = free.or_else(at_limit).map(|(at, _)| at);
-        let at = found.or_else(|| {
+        let own = all.iter().position(|entry| {
+            entry.belongs_to(owner) && entry.connection.terms.tls == tls && !is_due(&entry.connection)
+        });
+        let at = own.or_else(|| {
             all.iter_mut().position(|entry| {
                 entry.is_orphan()
-                    && entry.connection.tls == tls
-                    && !entry.connection.is_busy()
+                    && entry.connection.terms.tls == tls
+                    && entry.connection.requests() == 0
                     && entry.connection.is_open()
             })
         })?;
@@ -196,7 +182,7 @@ impl Pool {
         all.retain_mut(|entry| entry.connection.is_open());
         let first = all
             .iter()
-            .find(|one| demand.http2 && one.connection.tls == demand.tls)?;
+            .find(|one| demand.http2 && one.connection.terms.tls == demand.tls)?;
         Some(Connection::Http2(first.connection.clone()))
     }
 
@@ -211,7 +197,7 @@ impl Pool {
         }
 
         let mut all = self.http2.lock();
-        let unused = all.iter().position(|entry| !entry.connection.is_busy());
+        let unused = all.iter().position(|entry| entry.connection.requests() == 0);
         unused.map(|at| all.remove(at)).is_some()
     }
 
@@ -238,8 +224,16 @@ impl Pool {
         pool
     }
 
-    pub(super) fn has_connections(&self) -> bool {
-        !self.waiting.lock().is_empty() || !self.http2.lock().is_empty()
+    /// The requests that the client of `demand` runs here. None if it has no connection. A new HTTP/1 client has none.
+    pub(crate) fn requests_of(&self, demand: Demand<'_>) -> Option<u32> {
+        if !demand.http2 {
+            return (!demand.is_first && !self.waiting.lock().is_empty()).then_some(0);
+        }
+
+        let all = self.http2.lock();
+        let own = all.iter().filter(|entry| entry.belongs_to(demand.owner));
+        own.map(|entry| entry.connection.requests() as u32)
+            .reduce(u32::saturating_add)
     }
 
     /// Closes each connection as soon as it carries no request.
@@ -257,17 +251,18 @@ impl Pool {
         });
 
         self.http2.lock().retain_mut(|entry| {
-            if entry.connection.is_busy() {
+            let is_busy = entry.connection.requests() > 0;
+            if is_busy {
                 entry.used = now;
             }
-            let is_retired = !entry.connection.is_busy() && entry.connection.retirement.is_final(now);
+            let is_retired = !is_busy && entry.connection.terms.retirement.is_final(0, now);
             !is_retired && !entry.has_expired(idle, now) && entry.connection.is_open()
         });
 
         let mut waiting = self.waiting.lock();
         let closed = waiting.extract_if(.., |entry| {
             entry.has_expired(idle, now)
-                || entry.connection.retirement.is_final(now)
+                || entry.connection.terms.retirement.is_final(0, now)
                 || !entry.connection.is_quiet()
         });
         let closed: Vec<_> = closed.collect();
@@ -285,7 +280,10 @@ mod tests {
     use super::*;
     use crate::codec::Version;
     use crate::upstream::connect::Backend;
-    use crate::upstream::retirement::{AGE_MAX, Retirement};
+    use crate::upstream::connection::Terms;
+    use crate::upstream::retirement::Retirement;
+
+    const AGE_MAX: Duration = Duration::from_secs(10);
 
     #[tokio::test]
     async fn no_waiting_connection_gets_a_request_while_its_pod_answers_none() {
@@ -296,10 +294,15 @@ mod tests {
         for _ in 0..3 {
             let (near, far) = UnixStream::pair().unwrap();
             let backend = Backend::Connection(Stream::Unix(near), None);
-            if let Connection::Http1(connection) =
-                Connection::new(backend, Version::Http1, None, Default::default())
-                    .await
-                    .unwrap()
+            if let Connection::Http1(connection) = Connection::new(
+                backend,
+                Version::Http1,
+                None,
+                Terms::default(),
+                Default::default(),
+            )
+            .await
+            .unwrap()
             {
                 pool.put(connection, &owner, false, start);
             }
@@ -310,7 +313,7 @@ mod tests {
             owner: &owner,
             http2: false,
             tls: 0,
-            is_idempotent: true,
+            is_read: true,
             is_first: false,
             idle: IDLE_MAX,
         };
@@ -330,17 +333,20 @@ mod tests {
         for version in [Version::Http1, Version::Http2] {
             let (near, _far) = UnixStream::pair().unwrap();
             let backend = Backend::Connection(Stream::Unix(near), None);
-            let mut connection = Connection::new(backend, version, None, Default::default())
+            let terms = Terms {
+                retirement: Retirement::at(start + AGE_MAX),
+                ..Terms::default()
+            };
+            let connection = Connection::new(backend, version, None, terms, Default::default())
                 .await
                 .unwrap();
-            connection.retire(Retirement::at(start + AGE_MAX));
             let pool = Pool::default();
             let owner = Owner::default();
             let demand = Demand {
                 owner: &owner,
                 http2: version == Version::Http2,
                 tls: 0,
-                is_idempotent: true,
+                is_read: true,
                 is_first: false,
                 idle: 2 * AGE_MAX,
             };

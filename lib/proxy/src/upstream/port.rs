@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tombolo_traffic::connection::ConnectionRoutes;
 use tombolo_traffic::decide::Availability;
@@ -15,7 +15,7 @@ use tombolo_traffic_api::policies::ServiceSettings;
 
 use super::backends::Backends;
 use super::counts::Counts;
-use super::endpoints::{EndpointTable, Endpoints};
+use super::endpoints::{Endpoint, EndpointTable, Endpoints};
 use super::pool::IDLE_MAX;
 use super::route::Fallback;
 use crate::callee::PortId;
@@ -98,10 +98,11 @@ impl Port {
         let subsets: BTreeMap<_, _> = subsets.collect();
 
         // Endpoints that are gone lose their connections.
-        let known = all.iter().chain(subsets.values().flat_map(Endpoints::iter));
+        let sets = subsets.values().chain([&all]);
+        let known = sets.flat_map(|set| set.iter().chain(&set.unready));
         let known: EndpointTable = known.map(|one| (one.attempt.clone(), Arc::clone(one))).collect();
         if let Some(old) = old {
-            note_joined(&known, &old.known, now);
+            note_joined(&known, old, now);
         }
 
         Self {
@@ -158,7 +159,6 @@ impl Port {
     /// How a running drain or drill counts a call to `subset`. None if none concerns this port.
     pub(crate) fn judged_call(&self, subset: Option<&str>) -> Option<JudgedCall> {
         let to = Arc::clone(self.judged.as_ref()?);
-        let has_key = self.is_sticky || matches!(self.policy(subset).balancing, Balancing::Hash(_));
         let endpoints = self.endpoints(subset);
         let is_held = |all: &Endpoints| {
             to.drain
@@ -169,18 +169,29 @@ impl Port {
         let can_move = !endpoints.is_some_and(is_held);
 
         Some(JudgedCall {
-            is_balanced: can_move && !has_key && subset.is_none(),
+            is_balanced: can_move && !self.has_affinity(subset) && subset.is_none(),
             can_move,
             to,
         })
     }
 
-    /// Closes connections that have waited too long.
-    pub(super) fn sweep(&self, now: Instant) {
+    /// Whether a client of `subset` is meant to reach the same endpoint each time.
+    pub(super) fn has_affinity(&self, subset: Option<&str>) -> bool {
+        self.is_sticky || matches!(self.policy(subset).balancing, Balancing::Hash(_))
+    }
+
+    /// Closes connections that have waited too long. A process that `stops` lets none wait.
+    pub(super) fn sweep(&self, stops: bool, now: Instant) {
         let idle = self.settings.policy.timeouts.idle.filter(|idle| !idle.is_zero());
-        for endpoint in self.known.values() {
-            endpoint.pool.sweep(idle.unwrap_or(IDLE_MAX), now);
-        }
+        let idle = if stops {
+            Duration::ZERO
+        } else {
+            idle.unwrap_or(IDLE_MAX)
+        };
+
+        self.known
+            .values()
+            .for_each(|endpoint| endpoint.pool.sweep(idle, now));
     }
 
     /// The endpoints of a subset. None if there is no such subset.
@@ -213,11 +224,15 @@ fn spans_clusters(backends: &Backends) -> bool {
     clusters().min() != clusters().max()
 }
 
-/// Begins the warm-up of the endpoints that were not there `before`.
-fn note_joined(endpoints: &EndpointTable, before: &EndpointTable, now: Instant) {
-    for (attempt, endpoint) in endpoints {
-        if before.get(attempt).is_none_or(|old| !Arc::ptr_eq(old, endpoint)) {
-            endpoint.joined.get_or_init(|| now);
-        }
+/// Begins the warm-up of the endpoints that were not ready in `old`.
+fn note_joined(endpoints: &EndpointTable, old: &Port, now: Instant) {
+    let is_new = |one: &&Arc<Endpoint>| {
+        old.known
+            .get(&one.attempt)
+            .is_none_or(|known| !Arc::ptr_eq(known, one))
+    };
+
+    for endpoint in endpoints.values().filter(is_new).chain(&old.all.unready) {
+        *endpoint.joined.lock() = Some(now);
     }
 }

@@ -99,12 +99,10 @@ impl Upstream {
         self.ports.imports.read().get(id)?.port.all.failover.clone()
     }
 
-    /// Whether the plan of the port `id` gives its calls to other clusters than `cluster`.
-    pub(super) fn is_standby(&self, id: &PortId, cluster: &ClusterId) -> bool {
-        let imports = self.ports.imports.read();
-        imports
-            .get(id)
-            .is_some_and(|entry| entry.port.all.is_standby(cluster))
+    /// The port `id` as clients of this cluster, or else those of others, have last used it.
+    pub(super) fn last_port(&self, id: &PortId) -> Option<Arc<Port>> {
+        let of = |table: &RwLock<HashMap<PortId, Entry>>| Some(Arc::clone(&table.read().get(id)?.port));
+        of(&self.ports.imports).or_else(|| of(&self.ports.exports))
     }
 
     /// What the policies of the port `id` say about ejection. None if no client of this cluster has called it.
@@ -127,11 +125,12 @@ impl Upstream {
         let choice = Choice {
             running: None,
             how,
-            key: (port.is_sticky || *how == Balancing::Hash(HashOn::Address)).then_some(key),
             now: self.process.now(),
         };
+        let key = (port.is_sticky || *how == Balancing::Hash(HashOn::Address)).then_some(key);
+
         let endpoints = port.endpoints(subset);
-        endpoints.map_or_else(Vec::new, |all| all.attempts(choice, &mut self.process.rng()))
+        endpoints.map_or_else(Vec::new, |all| all.attempts(key, choice, &mut self.process.rng()))
     }
 
     /// The port `id` as it is now.

@@ -1,17 +1,15 @@
 //! The backend connections of one client of a gateway. No other client uses them.
 //!
-//! A connection to each pod would cost too much. So the balancer chooses the cluster of a request, and the
-//! client keeps to the pod there to which it has a connection. It opens a further one when that pod fails a
-//! request, or is much busier or slower than the one that the balancer has drawn.
+//! The client [keeps one pod](tombolo_clusterset::balance::choice) in each cluster. A connection to another pod there replaces
+//! those to the first one.
 
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use super::endpoints::{Endpoint, Endpoints};
-use super::pool::Pool;
+use super::endpoints::Endpoint;
+use super::pool::{Demand, Pool};
 
 /// The endpoints own the pools, so a pod that goes loses its connections. Most clients have one pool.
 #[derive(Debug, Default)]
@@ -37,41 +35,40 @@ impl PrivatePools {
 
         entries.retain(|entry| entry.pool.strong_count() > 0);
         let pool = endpoint.pool.add_private();
-        entries.push(Entry {
+        let new = Entry {
             endpoint: Arc::downgrade(endpoint),
             pool: Arc::downgrade(&pool),
-        });
+        };
+
+        let is_in_cluster = |old: Arc<Endpoint>| old.labels.cluster == endpoint.labels.cluster;
+        match entries
+            .iter_mut()
+            .find(|old| old.endpoint.upgrade().is_some_and(is_in_cluster))
+        {
+            Some(old) => *old = new,
+            None => entries.push(new),
+        }
         pool
     }
 
-    /// The endpoint that the client should call instead of `drawn`, which is one of `endpoints`.
-    pub(crate) fn instead_of(
-        &self,
-        drawn: &Arc<Endpoint>,
-        endpoints: &Endpoints,
-        now: Instant,
-    ) -> Option<Arc<Endpoint>> {
-        let entries = self.0.lock();
-        if find(&entries, drawn).is_some_and(|pool| pool.has_connections()) {
-            return None;
-        }
+    /// The pods to which the client has a connection, each with the requests that it runs there. The oldest comes first.
+    pub(crate) fn kept(&self, demand: Demand<'_>) -> SmallVec<[(Arc<Endpoint>, u32); 2]> {
+        let kept = |entry: &Entry| {
+            Some((
+                entry.endpoint.upgrade()?,
+                entry.pool.upgrade()?.requests_of(demand)?,
+            ))
+        };
 
-        entries.iter().find_map(|entry| {
-            let known = entry.endpoint.upgrade()?;
-            let is_kept = entry.pool.upgrade()?.has_connections()
-                && known.load.keeps_client(&drawn.load, now)
-                && endpoints.are_in_one_tier(&known, drawn);
-            is_kept.then_some(known)
-        })
+        self.0.lock().iter().filter_map(kept).collect()
     }
 }
 
-impl Drop for PrivatePools {
+impl Drop for Entry {
     fn drop(&mut self) {
-        let entries = self.0.get_mut().iter();
-        entries
-            .filter_map(|entry| entry.pool.upgrade())
-            .for_each(|pool| pool.close());
+        if let Some(pool) = self.pool.upgrade() {
+            pool.close();
+        }
     }
 }
 

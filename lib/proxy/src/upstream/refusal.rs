@@ -210,7 +210,7 @@ impl RefusalProbe {
 
         match &self.subject {
             Subject::Service(scope, target) => {
-                let policies = self.upstream.is_sidecar.then(|| process.compiler.of(snapshot));
+                let policies = (!process.is_gateway()).then(|| process.compiler.of(snapshot));
                 let view = View {
                     snapshot,
                     side: Side::Import,

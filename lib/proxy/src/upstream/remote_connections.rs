@@ -78,7 +78,7 @@ impl Upstream {
         drop(open);
 
         // At a gateway, running requests stand for streams. At a sidecar, a route may have sent them there.
-        if !self.is_sidecar {
+        if self.process.is_gateway() {
             for port in self.ports.in_use() {
                 let remote = port
                     .all

@@ -1,4 +1,6 @@
 //! When a connection gets no further request. Running requests and a pinned client keep it.
+//!
+//! A server can keep state for a connection. So neither its age nor a quiet stream ends one that is in use.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -11,21 +13,16 @@ use tombolo_tunnel::FlowPath;
 use super::Links;
 use crate::transport::mux::StreamView;
 
-/// How long a connection between sidecars takes new requests or streams. The next one checks the certificates
-/// again.
-pub(super) const AGE_MAX: Duration = Duration::from_secs(600);
-
-/// The same for a flow that is used because a direct connection has failed. It is short, so that the direct
-/// way is soon tried again.
+/// How long a flow is used because a direct connection has failed. It is short, so that the direct way is soon tried
+/// again. An HTTP/2 connection stays while it carries a request.
 pub(super) const FALLBACK_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A flow still takes requests for so long after its gateway has announced a drain. A gateway that restarts
 /// listens again in less time, and the next sweep still ends an idle flow.
 const LEAVING_GRACE: Duration = Duration::from_millis(900);
 
-/// A connection to another cluster gets no request while its pod has answered none for so long.
-/// The
-/// gateways keep a flow open when its pod is frozen or gone, and only a new connection shows that.
+/// A pod in another cluster may be frozen or gone if it has answered no request for so long. The gateways keep its flows
+/// open, and only a new connection shows that.
 const UNANSWERED_MAX: Duration = Duration::from_secs(2);
 
 /// The reasons to replace a connection. The default has none.
@@ -33,6 +30,8 @@ const UNANSWERED_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Retirement {
     /// From this time on.
     pub(super) at: Option<Instant>,
+    /// From this time on, unless it carries a request.
+    pub(super) idle_at: Option<Instant>,
     pub(super) way: Option<Way>,
     /// Set for a stream in a multiplexed connection.
     pub(super) stream: Option<StreamView>,
@@ -44,21 +43,22 @@ pub(crate) struct Retirement {
 #[derive(Debug, Default)]
 pub(crate) struct Signs {
     leaving_since: OnceLock<Instant>,
-    /// When the first request after the last response was sent.
-    unanswered_since: Mutex<Option<Instant>>,
+    /// When the first request after the last response was sent, and how many requests have been sent since.
+    unanswered: Mutex<Option<(Instant, usize)>>,
 }
 
 impl Signs {
     pub(crate) fn on_request(&self, now: Instant) {
-        self.unanswered_since.lock().get_or_insert(now);
+        self.unanswered.lock().get_or_insert((now, 0)).1 += 1;
     }
 
     pub(crate) fn on_response(&self) {
-        *self.unanswered_since.lock() = None;
+        *self.unanswered.lock() = None;
     }
 
-    pub(super) fn is_unanswered(&self, now: Instant) -> bool {
-        (self.unanswered_since.lock()).is_some_and(|since| now > since + UNANSWERED_MAX)
+    /// Whether responses are overdue, and more requests lack one than are still `running`. So some have timed out.
+    pub(super) fn is_stuck(&self, running: usize, now: Instant) -> bool {
+        (self.unanswered.lock()).is_some_and(|(since, sent)| now > since + UNANSWERED_MAX && sent > running)
     }
 
     /// The gateway is leaving. Returns whether its grace is over.
@@ -84,33 +84,27 @@ impl Retirement {
         }
     }
 
-    /// The retirement of a connection that is opened `now`.
-    pub(super) fn of_way(way: Way, age_max: Duration, now: Instant) -> Self {
+    pub(super) fn of_way(way: Way) -> Self {
         Self {
-            at: Some(now + age_max),
             way: Some(way),
-            stream: None,
             signs: Some(Arc::default()),
+            ..Self::default()
         }
     }
 
-    /// The connection gets no request after `latest`.
-    pub(crate) fn by(&mut self, latest: Instant) {
-        self.at = Some(self.at.map_or(latest, |at| at.min(latest)));
-    }
+    /// Whether a connection with so many `running` requests should get no further one now.
+    pub(super) fn is_due(&self, running: usize, now: Instant) -> bool {
+        let is_stuck = || {
+            self.signs
+                .as_ref()
+                .is_some_and(|signs| signs.is_stuck(running, now))
+        };
 
-    /// Whether the connection should get no request now.
-    pub(crate) fn is_due(&self, now: Instant) -> bool {
-        self.is_final(now) || self.is_silent() || self.is_unanswered(now)
-    }
-
-    /// Whether responses are overdue. The pod may be frozen, or all requests may be long polls.
-    pub(super) fn is_unanswered(&self, now: Instant) -> bool {
-        self.signs.as_ref().is_some_and(|signs| signs.is_unanswered(now))
+        self.is_final(running, now) || self.is_silent() || is_stuck()
     }
 
     /// Whether it should never get one again. A gateway that drains waits until it is closed.
-    pub(super) fn is_final(&self, now: Instant) -> bool {
+    pub(super) fn is_final(&self, running: usize, now: Instant) -> bool {
         let is_ending = match &self.way {
             Some(Way::Flow(path)) => {
                 path.is_leaving() && self.signs.as_ref().is_none_or(|signs| signs.on_leaving(now))
@@ -121,11 +115,12 @@ impl Retirement {
             None => false,
         };
         let is_going_away = || self.stream.as_ref().is_some_and(StreamView::is_going_away);
+        let mut ends = self.at.into_iter().chain(self.idle_at.filter(|_| running == 0));
 
-        is_ending || is_going_away() || self.at.is_some_and(|at| at <= now)
+        is_ending || is_going_away() || ends.any(|end| end <= now)
     }
 
-    pub(crate) fn is_silent(&self) -> bool {
+    pub(super) fn is_silent(&self) -> bool {
         matches!(&self.way, Some(Way::Flow(path)) if path.is_silent())
     }
 
@@ -140,7 +135,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_without_responses_gets_no_request_until_it_answers() {
+    async fn only_timeouts_take_a_connection_out_of_use_and_only_until_it_answers() {
         let start = tokio::time::Instant::now().into_std();
         let later = start + 2 * UNANSWERED_MAX;
         let signs = Arc::new(Signs::default());
@@ -148,13 +143,26 @@ mod tests {
             signs: Some(Arc::clone(&signs)),
             ..Retirement::default()
         };
-        assert!(!retirement.is_due(later));
+        assert!(!retirement.is_due(0, later));
 
         signs.on_request(start);
-        assert_eq!([start, later].map(|now| retirement.is_due(now)), [false, true]);
-        assert!(!retirement.is_final(later));
+        signs.on_request(start);
+        assert!(!retirement.is_due(2, later), "two streams are quiet");
+        assert_eq!([start, later].map(|now| retirement.is_due(1, now)), [false, true]);
+        assert!(!retirement.is_final(1, later));
 
         signs.on_response();
-        assert!(!retirement.is_due(later));
+        assert!(!retirement.is_due(0, later));
+    }
+
+    #[test]
+    fn a_fallback_ends_only_without_requests() {
+        let now = Instant::now();
+        let fallback = Retirement {
+            idle_at: Some(now),
+            ..Retirement::default()
+        };
+
+        assert_eq!([0, 1].map(|running| fallback.is_due(running, now)), [true, false]);
     }
 }

@@ -50,6 +50,8 @@ pub(crate) struct Route {
     pub(crate) hostname: Option<Label>,
     /// Best first. The first one that answers counts.
     pub(crate) attempts: Vec<Attempt>,
+    /// Whether the flow fails if the pods of its first cluster refuse it. It still leaves a cluster that is lost.
+    pub(crate) stays_in_cluster: bool,
     /// The version of HTTP that a sidecar speaks to the backend. None: the content is not known.
     pub(crate) version: Option<Version>,
     pub(crate) client: SocketAddr,
@@ -71,6 +73,7 @@ impl Route {
             subset: None,
             hostname: None,
             attempts,
+            stays_in_cluster: false,
             version: None,
             client,
             source: None,

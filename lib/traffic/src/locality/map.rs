@@ -57,6 +57,7 @@ impl Map {
                 // Weights add up to 100.
                 share: group.weight * (SHARE_ALL / 100),
                 candidates: group.endpoints,
+                group: None,
             });
         }
         for (cluster, percent) in &self.accepted_percent {
@@ -67,11 +68,12 @@ impl Map {
                 rank: tier.rank,
                 share: 0,
                 candidates: group.endpoints,
+                group: None,
             }));
         }
         Some(Plan {
             tiers,
-            left_out: Vec::new(),
+            left_out: plan.left_out.clone(),
         })
     }
 
@@ -107,6 +109,7 @@ fn limit(tiers: &mut Vec<Tier>, cluster: &ClusterId, percent: u8) {
             rank: tier.rank,
             share: part * u32::from(percent) / u32::from(ALL_PERCENT),
             candidates,
+            group: None,
         }));
     }
     tiers.retain(|tier| !tier.candidates.is_empty());

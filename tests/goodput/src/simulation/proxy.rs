@@ -1,17 +1,20 @@
-//! A simulated sidecar or gateway. It has no rule of its own, and only connects the product's decisions as `upstream::endpoints` does.
+//! A simulated sidecar or gateway. It has no rule of its own, and asks the product's chooser.
 
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Instant;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
-use tombolo_clusterset::Locality;
-use tombolo_clusterset::balance::ejection::{OutlierPolicy, Outliers};
+use tombolo_clusterset::balance::choice::{Call, Purpose, choose};
+use tombolo_clusterset::balance::ejection::{Member, OutlierPolicy, Outliers};
 use tombolo_clusterset::balance::failover::Failover;
 use tombolo_clusterset::balance::load::{Load, least_latency};
-use tombolo_clusterset::balance::places::{cluster_of, places, tier_in};
-use tombolo_clusterset::balance::select::{Candidate, Signals, Tier, first_tier, plan};
+use tombolo_clusterset::balance::places::places;
+use tombolo_clusterset::balance::select::{Located, Signals, Tier, plan};
 use tombolo_clusterset::model::call_result::CallResult;
 use tombolo_clusterset::model::policy::is_adaptive;
+use tombolo_clusterset::{ClusterId, Locality};
 
 use super::Pod;
 use super::view::{IDS, View};
@@ -22,7 +25,7 @@ pub(super) struct Proxy {
     reads_requests: bool,
     /// The version of the view that `tiers` were made from. None after an ejection has changed.
     version: Option<u32>,
-    tiers: Vec<Tier>,
+    tiers: Vec<Tier<Arc<Endpoint>>>,
     may_move: bool,
     failover: Failover,
     outliers: Outliers,
@@ -30,7 +33,26 @@ pub(super) struct Proxy {
     has_failures: bool,
     next_readmission: Option<Instant>,
     /// By cluster and number.
-    loads: Vec<Vec<Load>>,
+    endpoints: Vec<Vec<Arc<Endpoint>>>,
+}
+
+/// A pod as one proxy knows it.
+struct Endpoint {
+    pod: Pod,
+    member: Member,
+    load: Load,
+}
+
+impl Located for Endpoint {
+    fn location(&self) -> (&ClusterId, IpAddr, u16) {
+        (&self.member.0, self.member.1, self.member.2)
+    }
+}
+
+impl AsRef<Load> for Endpoint {
+    fn as_ref(&self) -> &Load {
+        &self.load
+    }
 }
 
 impl Proxy {
@@ -42,6 +64,19 @@ impl Proxy {
         let mut outliers = Outliers::default();
         outliers.set_policy(policy, None);
 
+        let endpoint = |pod: Pod| {
+            Arc::new(Endpoint {
+                pod,
+                member: pod.member(),
+                load: Load::default(),
+            })
+        };
+        let of_cluster = |(cluster, pods): (usize, &usize)| {
+            (0..*pods)
+                .map(|number| endpoint(Pod { cluster, number }))
+                .collect()
+        };
+
         Self {
             reads_requests: scenario.clients.way != Way::Database,
             version: None,
@@ -51,63 +86,43 @@ impl Proxy {
             outliers,
             has_failures: false,
             next_readmission: None,
-            loads: scenario
-                .pods
-                .iter()
-                .map(|pods| (0..*pods).map(|_| Load::default()).collect())
-                .collect(),
+            endpoints: scenario.pods.iter().enumerate().map(of_cluster).collect(),
         }
     }
 
-    /// The pod of a try after those that were `tried`.
-    pub(super) fn choose(&mut self, view: &View, tried: &[Pod], now: Instant, rng: &mut impl Rng) -> Pod {
+    /// The pod of a try after those that were `tried`. The client of a gateway has connections to the pods `kept`.
+    pub(super) fn choose<R: Rng>(
+        &mut self,
+        view: &View,
+        tried: &[Pod],
+        kept: &[Pod],
+        now: Instant,
+        rng: &mut R,
+    ) -> Pod {
         self.follow(view, now);
 
-        let is_last_retry =
-            tried.len() == RETRIES as usize && tried.iter().all(|pod| pod.cluster == tried[0].cluster);
-        let elsewhere = is_last_retry
-            .then(|| self.failover.choose_for_retry(&IDS[tried[0].cluster]))
-            .flatten();
-
-        let planned = first_tier(&self.tiers, None, rng);
-        let other = elsewhere.or_else(|| {
-            self.failover
-                .choose(cluster_of(&self.tiers[planned]).filter(|_| self.may_move)?, rng)
-        });
-        let first = &self.tiers[other
-            .and_then(|other| tier_in(&self.tiers, other, rng))
-            .unwrap_or(planned)];
-
-        if tried.is_empty() {
-            return self
-                .choose_among(&first.candidates, now, rng)
-                .expect("no tier is empty");
-        }
-
-        let of_tier = |tier: &Tier| {
-            let new = tier.candidates.iter().filter(|one| !tried.contains(&pod_of(one)));
-            self.choose_among(&new.cloned().collect::<Vec<_>>(), now, rng)
+        let endpoint = |pod: &Pod| Arc::clone(&self.endpoints[pod.cluster][pod.number]);
+        let call = Call {
+            purpose: match tried.len() {
+                0 => Purpose::First,
+                tries if tries == RETRIES as usize => Purpose::LastRetry,
+                _ => Purpose::Retry,
+            },
+            tried: &Vec::from_iter(tried.iter().map(endpoint)),
+            kept: &Vec::from_iter(kept.iter().map(|pod| (endpoint(pod), 0))),
+            ..Call::default()
         };
-        [first]
-            .into_iter()
-            .chain(&self.tiers)
-            .find_map(of_tier)
-            .unwrap_or(tried[0])
-    }
-
-    /// The pod that a client of a gateway calls instead of `drawn`, if it has connections to the pods `known`.
-    pub(super) fn kept_pod(&self, known: &[Pod], drawn: Pod, now: Instant) -> Pod {
-        if known.contains(&drawn) {
-            return drawn;
-        }
-
-        let has = |tier: &Tier, pod: Pod| tier.candidates.iter().any(|one| pod_of(one) == pod);
-        let is_kept = |pod: &&Pod| {
-            pod.cluster == drawn.cluster
-                && self.load(**pod).keeps_client(self.load(drawn), now)
-                && self.tiers.iter().any(|tier| has(tier, **pod) && has(tier, drawn))
+        let pick = |_, some: &[Arc<Endpoint>], rng: &mut R| {
+            if self.reads_requests {
+                least_latency(some, |one| &one.load, now, rng).cloned()
+            } else {
+                some.choose(rng).cloned()
+            }
         };
-        known.iter().find(is_kept).copied().unwrap_or(drawn)
+
+        let failover = self.may_move.then_some(&self.failover);
+        let (chosen, _) = choose(&self.tiers, failover, &call, pick, rng).expect("a pod is ready");
+        chosen.pod
     }
 
     pub(super) fn begin(&mut self, pod: Pod) {
@@ -148,12 +163,20 @@ impl Proxy {
         };
 
         let plan = plan(snapshot, import, port, None, from, signals);
-        self.outliers
-            .set_members(plan.candidates().map(|one| pod_of(one).member()));
+        self.outliers.set_members(
+            plan.candidates()
+                .map(|one| Pod::at(one.endpoint.address).member()),
+        );
         self.failover
             .set_places(places(snapshot, import, &plan.tiers, from, signals));
         self.may_move = is_adaptive(&import.spec, port);
-        self.tiers = plan.tiers;
+
+        let endpoint = |pod: Pod| Arc::clone(&self.endpoints[pod.cluster][pod.number]);
+        let tiers = plan.tiers.iter().map(|tier| {
+            let pods = tier.candidates.iter().map(|one| Pod::at(one.endpoint.address));
+            tier.with(pods.map(endpoint).collect())
+        });
+        self.tiers = tiers.collect();
     }
 
     fn on_ejections_changed(&mut self) {
@@ -161,20 +184,7 @@ impl Proxy {
         self.next_readmission = self.outliers.deadline();
     }
 
-    fn choose_among(&self, candidates: &[Candidate], now: Instant, rng: &mut impl Rng) -> Option<Pod> {
-        let chosen = if self.reads_requests {
-            least_latency(candidates, |one| self.load(pod_of(one)), now, rng)
-        } else {
-            candidates.choose(rng)
-        };
-        chosen.map(pod_of)
-    }
-
     fn load(&self, pod: Pod) -> &Load {
-        &self.loads[pod.cluster][pod.number]
+        &self.endpoints[pod.cluster][pod.number].load
     }
-}
-
-fn pod_of(candidate: &Candidate) -> Pod {
-    Pod::at(candidate.endpoint.address)
 }

@@ -99,10 +99,9 @@ impl Gateway {
         let choice = Choice {
             running: None,
             how: &Default::default(),
-            key: None,
             now: env.instant(),
         };
-        let hops = Endpoints::of(&backends).attempts(choice, &mut env.rng);
+        let hops = Endpoints::of(&backends).attempts(None, choice, &mut env.rng);
         if hops.is_empty() {
             let ends = |id: &ClusterId, imported: &ImportedCluster| {
                 (

@@ -84,7 +84,7 @@ pub fn draw<'a, C: Located>(tiers: &'a [Tier<C>], flow: Draw<'_>, rng: &mut impl
 }
 
 /// The index of the tier that gets a flow, drawn by the shares. A `client` with session affinity always gets the same one.
-pub fn first_tier<C>(tiers: &[Tier<C>], client: Option<IpAddr>, rng: &mut impl rand::Rng) -> usize {
+pub(crate) fn first_tier<C>(tiers: &[Tier<C>], client: Option<IpAddr>, rng: &mut impl rand::Rng) -> usize {
     // The tiers of a subset have only a part of all shares.
     let sum: u32 = tiers.iter().map(|tier| tier.share).sum();
     let point = match client {

@@ -8,7 +8,7 @@ use super::{Candidate, LeftOut, Plan, Preference, Rank, SHARE_ALL, Tier};
 use crate::model::capacity::Ramp;
 use crate::model::endpoint::{Endpoint, Protocol};
 use crate::model::name::ClusterId;
-use crate::model::steering::Steering;
+use crate::model::steering::{ALL_PERCENT, Steering};
 
 /// Candidates by rank, before the tiers get their shares.
 #[derive(Debug)]
@@ -81,12 +81,19 @@ impl Pools {
     ) -> Plan {
         let shares = self.shares();
         let pools = self.by_rank.into_iter().zip(shares);
+        let group = |rank| {
+            let cluster = self.clusters.get(&rank)?;
+            let is_whole =
+                matches!(rank, Rank::Remote(_)) && cluster.steering.accepted_percent == ALL_PERCENT;
+            is_whole.then_some(cluster.group)
+        };
         let mut tiers: Vec<Tier> = pools
             .filter(|((_, pool), _)| !pool.healthy.is_empty())
             .map(|((rank, pool), share)| Tier {
                 rank,
                 candidates: pool.healthy,
                 share,
+                group: group(rank),
             })
             .collect();
         if protocol == Protocol::Udp && !tiers.is_empty() {
@@ -100,6 +107,7 @@ impl Pools {
                 rank: Rank::Unhealthy,
                 candidates: self.ejected,
                 share: if tiers.is_empty() { SHARE_ALL } else { 0 },
+                group: None,
             });
         }
         Plan { tiers, left_out }

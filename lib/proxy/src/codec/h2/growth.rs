@@ -1,7 +1,7 @@
 //! The window for the responses of an HTTP/2 connection to another cluster. Pure.
 //!
-//! All streams of a connection have the same window, and `h2` cannot shrink it safely. So it grows only for a
-//! connection with few requests, and that connection then takes only few.
+//! All streams of a connection have the same window, and `h2` cannot shrink it safely. Unread responses must not fill
+//! the window of the connection, so that of a stream grows only while the running requests leave room.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +9,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tombolo_tunnel::window::{Budget, ReceiveWindow};
 
-/// The most requests at once in a connection with a grown window. Windows grow within a quarter of the budget,
-/// so those of all requests stay near the whole.
-pub(crate) const GROWN_STREAMS_MAX: usize = 4;
+use super::settings::STREAMS_MAX;
+
+/// The window grows when so many requests together, or a fast one beside idle ones, have filled it.
+const REQUESTS_PER_WINDOW: usize = 4;
 
 /// Below this round trip, a first window of 1 MiB is enough for 100 MB/s.
 const RTT_MIN: Duration = Duration::from_millis(10);
@@ -20,6 +21,7 @@ const RTT_MIN: Duration = Duration::from_millis(10);
 pub(crate) struct WindowGrowth {
     budget: Arc<Budget>,
     window: ReceiveWindow,
+    of_connection: usize,
     rtt: Duration,
 }
 
@@ -29,19 +31,23 @@ impl WindowGrowth {
         (rtt >= RTT_MIN).then(|| Self {
             budget: Arc::clone(budget),
             window: budget.open_above(first),
+            of_connection: STREAMS_MAX as usize * first as usize,
             rtt,
         })
     }
 
     /// The connection has received `bytes` for so many `requests`. Returns the window if it has grown.
     pub(crate) fn on_received(&mut self, bytes: usize, requests: usize, now: Instant) -> Option<u32> {
-        if bytes == 0 || requests > GROWN_STREAMS_MAX || self.budget.is_short() {
+        // After doubling, the windows of all requests take at most half of that of the connection.
+        let before = self.window.size();
+        let has_room = 4 * requests * before as usize <= self.of_connection;
+        if bytes == 0 || !has_room || self.budget.is_short() {
             return None;
         }
 
-        let before = self.window.size();
+        let share = bytes / requests.div_ceil(REQUESTS_PER_WINDOW).max(1);
         self.window
-            .on_read(u32::try_from(bytes).unwrap_or(u32::MAX), self.rtt, now);
+            .on_read(u32::try_from(share).unwrap_or(u32::MAX), self.rtt, now);
         Some(self.window.size()).filter(|size| *size > before)
     }
 }
@@ -62,12 +68,17 @@ mod tests {
     }
 
     #[test]
-    fn only_a_fast_download_with_few_neighbours_gets_a_larger_window() {
+    fn only_fast_downloads_that_leave_room_get_a_larger_window() {
         let new = || WindowGrowth::new(&Budget::new(128 * MIB), WINDOW_OF_STREAM, RTT).unwrap();
 
         assert_eq!(windows(&mut new(), 1, RTT / 10), [2, 4, 8]);
         assert!(windows(&mut new(), 1, 2 * RTT).is_empty());
-        assert!(windows(&mut new(), GROWN_STREAMS_MAX + 1, RTT / 10).is_empty());
+        assert!(windows(&mut new(), 100, RTT / 10).is_empty());
+        assert_eq!(windows(&mut new(), 16, RTT / 100), [2, 4, 8]);
+
+        let mut crowded = new();
+        assert_eq!(crowded.on_received(1 << 30, 257, Instant::now()), None);
+        assert_eq!(crowded.on_received(1 << 30, 256, Instant::now()), Some(2 << 20));
     }
 
     #[test]

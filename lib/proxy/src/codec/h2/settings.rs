@@ -13,12 +13,6 @@ pub(crate) const WINDOW_OF_STREAM: u32 = 1 << 20;
 /// uploads. The window of a download can grow.
 pub(crate) const GATEWAY_WINDOW_OF_STREAM: u32 = 64 * 1024;
 
-/// Distant downloads need more. So the first backend connections of a gateway's client are *wide*: they have
-/// this window, but only few streams. Together they hold at most 16 MiB.
-pub(crate) const WIDE_WINDOW_OF_STREAM: u32 = 256 * 1024;
-pub(crate) const WIDE_STREAMS_MAX: usize = 16;
-pub(crate) const WIDE_CONNECTIONS_MAX: usize = 4;
-
 /// The window of a connection has room for the windows of all its streams, so that unread streams never stop
 /// another one.
 const WINDOW_OF_CONNECTION: u32 = STREAMS_MAX * WINDOW_OF_STREAM;
@@ -64,12 +58,13 @@ pub(crate) fn public_server() -> h2::server::Builder {
     builder
 }
 
-/// For connections to backends. Each response has this `window` at first.
+/// For connections to backends. Each response has this `window` at first. The window of the connection limits the
+/// memory of one client, also when the others [grow](super::growth).
 pub(crate) fn client(window: u32) -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(window)
-        .initial_connection_window_size(WINDOW_OF_CONNECTION)
+        .initial_connection_window_size(STREAMS_MAX * window)
         // Each response joins its waiting frames. Any budget would run out through cancelled calls.
         .data_frame_budget(usize::MAX)
         // Requests wait until the server has said how many it takes. Otherwise it would refuse those of a

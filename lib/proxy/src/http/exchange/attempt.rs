@@ -1,11 +1,10 @@
 //! One try of a request: get a connection, send the request, pass the response on, and keep the connection if
 //! it can serve another.
 
-use std::future::pending;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -17,7 +16,6 @@ use tombolo_traffic::retry::TryEnd;
 use super::connection::{self, Lease};
 use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
-use super::hedge::{Hedge, Winner};
 use super::progress::Progress;
 use super::upload::Upload;
 use super::{Exchange, NextStep, Retries, earlier, fault, gone_before_connection};
@@ -29,13 +27,13 @@ use crate::http::replay::Replay;
 use crate::http::target::Target;
 use crate::telemetry::Record;
 use crate::upstream::Placement;
-use crate::upstream::connection::{Connection, FinalHead, SendError};
+use crate::upstream::connection::{Connection, SendError};
 use crate::upstream::endpoints::Endpoint;
 
 /// One try.
 pub(super) struct Try<'t> {
     session: &'t Session,
-    target: &'t Target<'t>,
+    target: &'t Target,
     /// When the time of this try is over.
     until: Option<Instant>,
     /// When the time of the whole request is over.
@@ -52,12 +50,10 @@ enum Transfer {
     Partial,
     /// Both connections carry another protocol from now on.
     Upgrade,
-    /// The backend has not answered, but a copy of the request has its response.
-    Overtaken(Box<Winner>),
 }
 
 impl<'t> Try<'t> {
-    pub(super) fn begin(session: &'t Session, target: &'t Target<'t>, deadline: Option<Instant>) -> Self {
+    pub(super) fn begin(session: &'t Session, target: &'t Target, deadline: Option<Instant>) -> Self {
         let each_try = target.timeouts().each_try.filter(|limit| !limit.is_zero());
         Self {
             session,
@@ -90,40 +86,26 @@ impl<'t> Try<'t> {
             return Err(TryError::Client(error));
         }
 
-        let is_last_retry = retries.is_last_retry();
+        let purpose = retries.purpose();
 
         // Boxed, because most requests do not wait.
         let gone = async { Box::pin(gone_before_connection(&mut exchange.body, &mut exchange.reply)).await };
         let mut lease = tokio::select! {
             biased;
-            found = connection::find(self.session, self.target, &exchange.head, &mut retries.visited, is_last_retry) => found?,
+            found = connection::find(self.session, self.target, &exchange.head, &mut retries.visited, purpose) => found?,
             error = gone => return Err(TryError::Client(error)),
             () = at(self.until.map(Into::into)) => return Err(self.timed_out(retries)),
         };
         record.sends(&lease.endpoint.labels, &mut exchange.head);
 
-        let mut fetched = None;
-
-        loop {
-            let transfer = self.transfer(exchange, &mut lease, fetched.take(), replay, retries, record);
-            match transfer.await {
-                Ok(Transfer::Overtaken(winner)) => {
-                    record.try_failed("the way is silent");
-                    record.tries += 1;
-                    record.sends(&winner.lease.endpoint.labels, &mut exchange.head);
-
-                    retries.visited.push(Arc::clone(&winner.lease.endpoint));
-                    std::mem::replace(&mut lease, winner.lease).connection.reset();
-                    fetched = Some((winner.response, winner.sent));
+        match self.transfer(exchange, &mut lease, replay, retries, record).await {
+            Ok(transfer) => Ok(self.release(lease, &transfer, exchange, record)),
+            Err(failed) => {
+                if matches!(&failed, TryError::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof)
+                {
+                    lease.connection.reset();
                 }
-                Ok(transfer) => return Ok(self.release(lease, &transfer, exchange, record)),
-                Err(failed) => {
-                    if matches!(&failed, TryError::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof)
-                    {
-                        lease.connection.reset();
-                    }
-                    return Err(failed);
-                }
+                Err(failed)
             }
         }
     }
@@ -178,32 +160,20 @@ impl<'t> Try<'t> {
     }
 
     /// Sends the request and passes the response on. Both directions run at once, and each side learns at
-    /// once if the other one leaves. `fetched` is the response to a copy, and when that was sent.
+    /// once if the other one leaves.
     async fn transfer(
         &self,
         exchange: &mut Exchange<'_>,
         lease: &mut Lease,
-        fetched: Option<(FinalHead, Instant)>,
         replay: &mut Replay<'_>,
         retries: &Retries<'_>,
         record: &mut Record<'_>,
     ) -> Result<Transfer, TryError> {
         let Exchange { head, body, reply } = exchange;
         let ends_client = ends_client(lease, record);
-        let hedge = fetched
-            .is_none()
-            .then(|| Hedge::of(self.session, self.target, head, lease));
-        let mut overtaken = pin!(async {
-            match hedge.flatten() {
-                Some(hedge) => hedge.run().await,
-                None => pending().await,
-            }
-        });
-
         let endpoint = &lease.endpoint;
         let is_reused = lease.is_reused;
         let upload = Upload::new(head.length == Length::Empty, self.target.version);
-        let is_retry = record.tries > 1;
         let progress = Mutex::new(Progress::new(
             record,
             Feedback::begin(self.session, self.target, endpoint),
@@ -214,26 +184,13 @@ impl<'t> Try<'t> {
                 progress.lock().tell(Feedback::dismiss);
                 return TryError::Client(io::ErrorKind::UnexpectedEof.into());
             }
-            // The server has probably moved or restarted. Its other idle connections would use up the tries.
-            if is_reused && is_retry {
-                let now = self.session.upstream.process.now();
-                self.session
-                    .downstream
-                    .with_pool(endpoint, |pool| pool.sweep(Duration::ZERO, now));
-            }
 
             let outcome = error.outcome(is_reused);
             progress.lock().tell(|feedback| feedback.report(outcome));
             Failure::unanswered(&error, is_reused).retried(retries.again(outcome))
         };
 
-        let (sink, mut answer) = match fetched {
-            None => lease.connection.send(head).await.map_err(lost)?,
-            Some((response, sent)) => {
-                progress.lock().tell(|feedback| feedback.backdate(sent));
-                lease.connection.resume(response)
-            }
-        };
+        let (sink, mut answer) = lease.connection.send(head).await.map_err(lost)?;
         let now = || self.session.upstream.process.now();
         let on_give_up = || progress.lock().on_give_up();
         let mut uploading = pin!(upload.run(replay, body, sink, retries.running, now, on_give_up));
@@ -260,10 +217,6 @@ impl<'t> Try<'t> {
                     let error = SendError::Lost(aborted(closure));
                     return Err(Failure::unanswered(&error, is_reused).retried(retries.again(error.outcome(is_reused))));
                 }
-                winner = &mut overtaken => {
-                    progress.lock().tell(|feedback| feedback.report(TryEnd::LostReused));
-                    return Ok(Transfer::Overtaken(winner));
-                }
                 () = at(self.until.map(Into::into)) => {
                     progress.lock().tell(|feedback| feedback.report(TryEnd::TimedOut));
                     return Err(self.timed_out(retries));
@@ -280,7 +233,7 @@ impl<'t> Try<'t> {
             reply.close();
         }
 
-        let public = self.session.downstream.public.as_ref();
+        let public = self.session.downstream.public();
         let gzip = public.and_then(|public| public.compressor.as_ref()?.begin(head, &mut response));
         let shows_truncation = reply.shows_truncation(&response);
         let mut client = reply.head(&response).map_err(TryError::Client)?;
@@ -357,7 +310,7 @@ impl<'t> Try<'t> {
 
     /// Where the request goes. None at the sidecar of the server.
     fn placement(&self, endpoint: &Endpoint) -> Option<Placement> {
-        self.target.dedicated.is_none().then(|| Placement {
+        (!self.session.downstream.is_inbound()).then(|| Placement {
             port: self.target.port.id.clone(),
             subset: self.target.subset().cloned(),
             cluster: endpoint.labels.cluster.clone(),

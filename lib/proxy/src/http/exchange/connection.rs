@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use tokio::time::timeout;
+use tombolo_clusterset::balance::choice::{Call, Purpose, Reason};
 use tombolo_observability::call::Cause;
 
 use super::failure::{Event, Failure};
@@ -15,14 +16,14 @@ use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::h2::growth::WindowGrowth;
 use crate::codec::message::RequestHead;
-use crate::http::downstream::{PinnedConnection, Session};
+use crate::http::downstream::{PinnedConnection, Role, Session};
 use crate::http::target::Target;
 use crate::telemetry::ErrorKind;
 use crate::upstream::Route;
-use crate::upstream::connection::{Connection, Http2Options};
+use crate::upstream::connection::{Connection, Terms};
 use crate::upstream::counts::{ConnectionPermit, RequestPermit};
 use crate::upstream::endpoints::{Choice, Endpoint, Endpoints};
-use crate::upstream::pool::{Demand, IDLE_MAX};
+use crate::upstream::pool::{Demand, IDLE_MAX, Pool};
 use crate::upstream::port::Port;
 
 /// The endpoints that a request has tried. Most requests try one.
@@ -64,9 +65,9 @@ impl Lease {
 
     fn pooled(session: &Session, endpoint: &Arc<Endpoint>, demand: Demand<'_>) -> Option<Self> {
         let now = session.upstream.process.now();
-        let connection = match &session.downstream.gateway {
-            Some(gateway) => gateway.pools.find(endpoint)?.take(demand, now)?,
-            None => endpoint.pool.take(demand, now)?,
+        let connection = match &session.downstream.role {
+            Role::Gateway(gateway) => gateway.pools.find(endpoint)?.take(demand, now)?,
+            _ => endpoint.pool.take(demand, now)?,
         };
         Some(Self::reused(endpoint, connection))
     }
@@ -77,31 +78,30 @@ impl Lease {
 struct Selection<'s> {
     endpoints: &'s Endpoints,
     chosen: &'s Arc<Endpoint>,
-    /// See [`Choice::key`].
+    /// See [`Route::stays_in_cluster`].
+    stays_in_cluster: bool,
+    /// See [`Call::key`].
     key: Option<IpAddr>,
-    /// Whether drained, terminating and ejected endpoints may take its place.
-    has_last_resorts: bool,
 }
 
 /// A connection for the request. The endpoints in `visited` were tried before; the chosen one is added.
 pub(super) async fn find(
     session: &Session,
-    target: &Target<'_>,
+    target: &Target,
     head: &RequestHead,
     visited: &mut Visited,
-    is_last_retry: bool,
+    purpose: Purpose,
 ) -> Result<Lease, Failure> {
-    let process = &session.upstream.process;
-    let port = &target.port;
-    let demand = demand(session, target, head);
-
-    if let Some(endpoint) = target.dedicated {
+    let demand = demand(session, target, head, purpose);
+    if let Role::Inbound(application) = &session.downstream.role {
         return match session.downstream.take(|_| true) {
             Some(pinned) => Ok(Lease::pinned(pinned)),
-            None => lease_dedicated(session, endpoint, target.version, demand).await,
+            None => lease_application(session, application, target.version, demand).await,
         };
     }
 
+    let current = current_port(session, target, purpose);
+    let port = current.as_ref().unwrap_or(&target.port);
     let none = || {
         let reason = format!("no endpoint of {} is ready and reachable", port.id.service);
         Failure::new(503, Some(Cause::NoEndpoint), reason)
@@ -109,38 +109,42 @@ pub(super) async fn find(
     let endpoints = port
         .endpoints(target.subset().map(AsRef::as_ref))
         .ok_or_else(none)?;
-    let fits = |pinned: &Endpoint| endpoints.iter().any(|one| std::ptr::eq(&**one, pinned));
+
+    let fits = |pinned: &Endpoint| {
+        let unready = endpoints.unready.iter().filter(|_| !endpoints.is_ready());
+        endpoints
+            .iter()
+            .chain(unready)
+            .any(|one| std::ptr::eq(&**one, pinned))
+    };
     if let Some(pinned) = session.downstream.take(fits) {
         visited.push(Arc::clone(&pinned.endpoint));
         return Ok(Lease::pinned(pinned));
     }
 
-    let choice = choice(session, target, target.selector(session, head));
-    // The order of the endpoints is as old as the request, and a link may have failed since.
-    let is_reachable = |endpoint: &Endpoint| session.upstream.reaches(&endpoint.labels.cluster);
-    let elsewhere = if visited.last().is_some_and(|tried| !is_reachable(tried)) {
-        endpoints.choose_reachable(is_reachable, choice, &mut process.rng())
-    } else if is_last_retry {
-        endpoints.choose_elsewhere(choice, visited, &mut process.rng())
-    } else {
-        None
+    let key = target.selector(session, head);
+    let kept = match &session.downstream.role {
+        Role::Gateway(gateway) => gateway.pools.kept(demand),
+        _ => SmallVec::new(),
     };
-    let chosen = elsewhere.or_else(|| endpoints.choose(choice, visited, &mut process.rng()));
-    let mut chosen = chosen.ok_or_else(none)?;
-    if target.leaves_cluster && visited.is_empty() && chosen.attempt.cluster().is_none() {
-        chosen = endpoints
-            .choose_remote(choice, &mut process.rng())
-            .unwrap_or(chosen);
-    }
-    if let Some(gateway) = &session.downstream.gateway
-        && visited.is_empty()
-        && choice.key.is_none()
-    {
-        chosen = gateway
-            .pools
-            .instead_of(&chosen, endpoints, choice.now)
-            .unwrap_or(chosen);
-    }
+    let call = Call {
+        purpose,
+        tried: visited,
+        key,
+        leaves_cluster: target.leaves_cluster,
+        kept: &kept,
+        unready: connected_unready(session, endpoints, demand),
+    };
+    let process = &session.upstream.process;
+    let choice = Choice {
+        how: &target.policy().balancing,
+        running: Some(port.counts.requests.load(Ordering::Relaxed) as usize),
+        now: process.now(),
+    };
+    let (chosen, reason) = endpoints
+        .choose(&call, choice, &mut process.rng())
+        .ok_or_else(none)?;
+    let stays_in_cluster = reason == Reason::SameCluster;
     visited.push(Arc::clone(&chosen));
 
     let mut lease = match Lease::pooled(session, &chosen, demand) {
@@ -150,8 +154,8 @@ pub(super) async fn find(
             let selection = Selection {
                 endpoints,
                 chosen: &chosen,
-                key: choice.key,
-                has_last_resorts: true,
+                stays_in_cluster,
+                key,
             };
             Box::pin(open(session, target, selection, demand)).await?
         }
@@ -165,63 +169,59 @@ pub(super) async fn find(
     Ok(lease)
 }
 
-/// The best endpoint that is healthy, in use, and in a cluster whose link works now.
-pub(super) fn reachable(
-    session: &Session,
-    target: &Target<'_>,
-    endpoints: &Endpoints,
-) -> Option<Arc<Endpoint>> {
-    let upstream = &session.upstream;
-    let is_reachable = |endpoint: &Endpoint| upstream.reaches(&endpoint.labels.cluster);
-    let choice = choice(session, target, None);
+/// The port for a later try, if that has a choice of clusters. One of them may have been lost since the request began.
+fn current_port(session: &Session, target: &Target, purpose: Purpose) -> Option<Arc<Port>> {
+    if purpose == Purpose::First || target.port.all.failover().is_none() {
+        return None;
+    }
 
-    endpoints.choose_reachable(is_reachable, choice, &mut upstream.process.rng())
+    let upstream = &session.upstream;
+    upstream.current_port(&upstream.process.snapshots.current()?, &target.port.id)
 }
 
-/// A connection for the copy of a request whose first try still waits.
-pub(super) async fn for_copy(
+/// See [`Call::unready`]. The clients of a sidecar share HTTP/1 connections, and those of the edge have none of their own.
+fn connected_unready<'e>(
     session: &Session,
-    target: &Target<'_>,
-    head: &RequestHead,
-    endpoints: &Endpoints,
-    chosen: &Arc<Endpoint>,
-) -> Result<Lease, Failure> {
-    let demand = demand(session, target, head);
-    let selection = Selection {
-        endpoints,
-        chosen,
-        key: None,
-        has_last_resorts: false,
+    endpoints: &'e Endpoints,
+    demand: Demand<'_>,
+) -> Option<&'e Arc<Endpoint>> {
+    let is_connected = |pool: &Pool| pool.requests_of(demand).is_some();
+    let is_shared = |one: &&Arc<Endpoint>| !demand.http2 && !demand.is_first && one.load.pending() > 0;
+    let unready = || endpoints.unready.iter();
+
+    match &session.downstream.role {
+        _ if endpoints.usable().next().is_some() => None,
+        Role::Gateway(gateway) => {
+            unready().find(|one| gateway.pools.find(one).is_some_and(|pool| is_connected(&pool)))
+        }
+        Role::Outbound => unready()
+            .find(|one| is_connected(&one.pool))
+            .or_else(|| unready().find(is_shared)),
+        Role::Inbound(_) | Role::Edge(_) => None,
+    }
+}
+
+fn demand<'d>(session: &'d Session, target: &Target, head: &RequestHead, purpose: Purpose) -> Demand<'d> {
+    let http2 = target.version == Version::Http2;
+    // The other waiting connections of a pod that has restarted are dead too.
+    let idle = if purpose == Purpose::Repeat {
+        Some(Duration::ZERO)
+    } else {
+        limit(target.timeouts().idle)
     };
 
-    match Lease::pooled(session, chosen, demand) {
-        Some(lease) => Ok(lease),
-        None => open(session, target, selection, demand).await,
-    }
-}
-
-fn demand<'d>(session: &'d Session, target: &Target<'_>, head: &RequestHead) -> Demand<'d> {
     Demand {
         owner: &session.downstream.owner,
-        http2: target.version == Version::Http2,
+        http2,
         tls: target.tls.as_ref().map_or(0, |client| client.id),
-        is_idempotent: head.is_idempotent(),
+        is_read: head.is_read(),
         is_first: session.downstream.is_new(),
-        idle: limit(target.timeouts().idle).unwrap_or(IDLE_MAX),
-    }
-}
-
-fn choice<'c>(session: &Session, target: &'c Target<'_>, key: Option<IpAddr>) -> Choice<'c> {
-    Choice {
-        how: &target.policy().balancing,
-        key,
-        running: Some(target.port.counts.requests.load(Ordering::Relaxed) as usize),
-        now: session.upstream.process.now(),
+        idle: idle.unwrap_or(IDLE_MAX),
     }
 }
 
 /// A connection that belongs to the client's connection.
-async fn lease_dedicated(
+async fn lease_application(
     session: &Session,
     endpoint: &Arc<Endpoint>,
     version: Version,
@@ -256,11 +256,14 @@ async fn lease_dedicated(
         downstream.has_dialled();
 
         let backend = connected.map_err(|error| refused(error.detail))?;
-        let options = Http2Options {
-            going_away: Some(Arc::clone(&downstream.going_away)),
-            ..Http2Options::default()
-        };
-        let connection = Connection::new(backend, version, None, options).await;
+        let connection = Connection::new(
+            backend,
+            version,
+            None,
+            Terms::default(),
+            downstream.backend_options(),
+        )
+        .await;
         let connection = connection.map_err(|error| refused(error.to_string()))?;
         endpoint
             .pool
@@ -279,12 +282,15 @@ async fn lease_dedicated(
 /// opened or left meanwhile.
 async fn open(
     session: &Session,
-    target: &Target<'_>,
+    target: &Target,
     selection: Selection<'_>,
     demand: Demand<'_>,
 ) -> Result<Lease, Failure> {
     let Selection {
-        endpoints, chosen, ..
+        endpoints,
+        chosen,
+        key,
+        ..
     } = selection;
     let port = &target.port;
     let policy = target.policy();
@@ -297,10 +303,12 @@ async fn open(
     if demand.http2 {
         turn = session.downstream.turn_to_dial(chosen).await;
         let mut found = Lease::pooled(session, chosen, demand);
-        if turn.is_none() {
+        if turn.is_none() && key.is_none() {
             // The dial before this one may have ended at another endpoint.
-            let other = |one| Lease::pooled(session, one, demand);
-            found = found.or_else(|| endpoints.iter().find_map(other));
+            let mut others = endpoints
+                .usable()
+                .filter(|one| one.labels.cluster == chosen.labels.cluster);
+            found = found.or_else(|| others.find_map(|one| Lease::pooled(session, one, demand)));
         }
 
         if let Some(lease) = found {
@@ -325,7 +333,7 @@ async fn open(
 /// Connects to `chosen`, or to the next endpoint that accepts.
 async fn dial(
     session: &Session,
-    target: &Target<'_>,
+    target: &Target,
     selection: Selection<'_>,
     demand: Demand<'_>,
     open: ConnectionPermit,
@@ -334,21 +342,26 @@ async fn dial(
         endpoints,
         chosen,
         key,
-        has_last_resorts,
+        stays_in_cluster,
     } = selection;
 
     let process = &session.upstream.process;
     let port = &target.port;
     let mut candidates = endpoints.beginning_with(chosen, key, &mut process.rng());
-    candidates.retain(|one| has_last_resorts || endpoints.is_usable(one));
+    if stays_in_cluster {
+        candidates.sort_by_key(|one| one.labels.cluster != chosen.labels.cluster);
+    }
+
     let attempts = candidates.iter().map(|one| one.attempt.clone()).collect();
     let route = Route {
+        subset: target.subset().cloned(),
+        stays_in_cluster,
         version: Some(target.version).filter(|_| target.tls.is_none()),
         ..Route::new(Callee::Service(port.id.clone()), session.client, attempts)
     };
 
     let connecting = async {
-        if let Some(gateway) = &session.downstream.gateway {
+        if let Role::Gateway(gateway) = &session.downstream.role {
             return Arc::clone(&gateway.dialler).connect(route).await;
         }
 
@@ -379,6 +392,13 @@ async fn dial(
     };
     let endpoint = exact.or_else(of_cluster).copied().unwrap_or(chosen);
 
+    // The race may have ended at an endpoint to which the client has a connection already.
+    if demand.http2
+        && let Some(lease) = Lease::pooled(session, endpoint, demand)
+    {
+        return Ok(lease);
+    }
+
     let mut backend = connected.backend;
     if let Some(client) = &target.tls {
         let encrypted = Box::pin(client.connect(backend, target.version)).await;
@@ -388,15 +408,16 @@ async fn dial(
 
     let rtt =
         (endpoint.attempt.cluster()).and_then(|cluster| session.upstream.links.borrow().get(cluster)?.rtt);
-    let mut options = session
-        .downstream
-        .backend_options(endpoint.attempt.cluster().is_some());
+    let mut options = session.downstream.backend_options();
     options.growth = rtt.and_then(|rtt| WindowGrowth::new(&process.growth_budget, options.window, rtt));
-    let connection = Connection::new(backend, target.version, Some(open), options).await;
-    let mut connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
-    connection.mark_tls(demand.tls);
-    connection.retire(connected.retirement);
-    let connection = connection.limited(target.policy().limits.requests_per_connection);
+    let terms = Terms {
+        retirement: connected.retirement,
+        tls: demand.tls,
+        allowance: (target.policy().limits.requests_per_connection)
+            .map(|most| Arc::new(i64::from(most).into())),
+    };
+    let connection = Connection::new(backend, target.version, Some(open), terms, options).await;
+    let connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
 
     session.downstream.with_pool(endpoint, |pool| {
         pool.share(&connection, demand.owner, process.now())

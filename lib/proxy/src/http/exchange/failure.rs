@@ -42,6 +42,10 @@ pub(super) enum Event {
     /// The same for a connection that was used before. The server has probably closed it before the request
     /// arrived.
     IdleClose,
+    /// The server has sent a response that this process cannot pass on.
+    Invalid,
+    /// The server has refused the HTTP/2 stream unprocessed.
+    Unprocessed,
     /// The server reset the HTTP/2 stream.
     Reset(h2::Reason),
 }
@@ -93,7 +97,9 @@ impl Failure {
             SendError::Lost(_) if is_reused => Some(Event::IdleClose),
             SendError::Lost(_) => Some(Event::Close),
             SendError::Reset(code) => Some(Event::Reset(*code)),
-            SendError::NotProcessed(_) | SendError::Invalid(_) => None,
+            SendError::NotProcessed(_) => Some(Event::Unprocessed),
+            SendError::Invalid(_) => Some(Event::Invalid),
+            SendError::CutOff(_) => None,
         };
         Self {
             event,
@@ -107,6 +113,16 @@ impl Failure {
             _ => 502,
         };
         Self::new(status, Some(Cause::Injected), "a drill injects this error")
+    }
+
+    /// Whether no server can have processed the try.
+    pub(super) fn is_unprocessed(&self) -> bool {
+        self.again == Some(RetryReason::Unprocessed)
+            || self.event == Some(Event::Unprocessed)
+            || matches!(
+                self.cause,
+                Some(Cause::NotConnected | Cause::NoEndpoint | Cause::Overloaded)
+            )
     }
 
     pub(super) fn retried(self, again: Option<RetryReason>) -> TryError {

@@ -21,7 +21,7 @@ use crate::upstream::endpoints::{Endpoint, Endpoints};
 /// The endpoint is judged by the head of the response. Its cluster is judged when the call is served, which can need the body.
 pub(super) struct Feedback<'f> {
     session: &'f Session,
-    target: &'f Target<'f>,
+    target: &'f Target,
     endpoint: &'f Endpoint,
     /// When the try began. None once the endpoint is judged.
     began: Option<Instant>,
@@ -33,20 +33,15 @@ pub(super) struct Feedback<'f> {
 }
 
 impl<'f> Feedback<'f> {
-    pub(super) fn begin(session: &'f Session, target: &'f Target<'f>, endpoint: &'f Endpoint) -> Self {
+    pub(super) fn begin(session: &'f Session, target: &'f Target, endpoint: &'f Endpoint) -> Self {
         let now = session.upstream.process.now();
         endpoint.load.begin();
         if endpoint.attempt.cluster().is_some() {
             endpoint.pool.signs.on_request(now);
         }
 
-        let failover = match target.dedicated {
-            Some(_) => None,
-            None => target
-                .port
-                .endpoints(target.subset().map(AsRef::as_ref))
-                .and_then(Endpoints::failover),
-        };
+        let endpoints = target.port.endpoints(target.subset().map(AsRef::as_ref));
+        let failover = endpoints.and_then(Endpoints::failover);
 
         Self {
             session,
@@ -57,12 +52,6 @@ impl<'f> Feedback<'f> {
             answer: CallEnd::SUCCESS,
             in_cluster: OpenCall::begin(session, failover, &endpoint.labels.cluster, now),
         }
-    }
-
-    /// The try was sent earlier than it is counted.
-    pub(super) fn backdate(&mut self, sent: Instant) {
-        self.began = Some(sent);
-        self.in_cluster.began = sent;
     }
 
     /// The client has its answer, with any status.
@@ -127,7 +116,7 @@ impl<'f> Feedback<'f> {
 
         let ejection = &self.target.port.ejection(self.target.subset().map(AsRef::as_ref));
         if ejection.enabled
-            && self.target.dedicated.is_none()
+            && !self.session.downstream.is_inbound()
             && (end.is_failure() || upstream.health.has_failures())
             && let Some(snapshot) = upstream.process.snapshots.current()
         {
@@ -213,9 +202,5 @@ impl Drop for OpenCall<'_> {
 }
 
 fn public_client(session: &Session) -> Option<IpAddr> {
-    session
-        .downstream
-        .public
-        .is_some()
-        .then(|| source_of(session.affinity))
+    session.downstream.public().map(|_| source_of(session.affinity))
 }

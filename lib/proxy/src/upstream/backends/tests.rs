@@ -32,10 +32,9 @@ fn attempts(backends: &Backends, seed: u64) -> Vec<Attempt> {
     let choice = Choice {
         running: None,
         how: &Default::default(),
-        key: None,
         now: std::time::Instant::now(),
     };
-    Endpoints::of(backends).attempts(choice, &mut StdRng::seed_from_u64(seed))
+    Endpoints::of(backends).attempts(None, choice, &mut StdRng::seed_from_u64(seed))
 }
 
 fn links(states: &[(&str, LinkState, u64)]) -> Signals {

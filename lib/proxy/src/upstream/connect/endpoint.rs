@@ -24,7 +24,7 @@ use crate::stream::ending_with_its_socket;
 use crate::transport::mtls::{ClientSession, Server};
 use crate::transport::opening::{Content, Mode, Opening, Origin};
 use crate::transport::{foreign, mtls};
-use crate::upstream::retirement::{AGE_MAX, Retirement, Way};
+use crate::upstream::retirement::{Retirement, Way};
 use crate::upstream::route::{Peer, Route};
 use crate::upstream::{Upstream, egress_gateway, health};
 
@@ -295,11 +295,7 @@ pub(super) async fn connect_to_sidecar(
     let (session, own) = handshake(upstream, port, sidecar, opening, limit).await?;
     let now = process.now();
     let retirement = match sidecar.remote_port {
-        Some(_) => Retirement::of_way(
-            Way::Direct(sidecar.cluster.clone(), upstream.links.clone()),
-            AGE_MAX,
-            now,
-        ),
+        Some(_) => Retirement::of_way(Way::Direct(sidecar.cluster.clone(), upstream.links.clone())),
         None => Retirement::default(),
     };
 

@@ -85,7 +85,7 @@ impl ConnectError {
     }
 
     /// Whether the endpoint accepts no connection from any caller. A silent one may only have a full accept queue.
-    fn is_refusal(&self) -> bool {
+    pub(super) fn is_refusal(&self) -> bool {
         match self {
             Self::Endpoint(error) => matches!(
                 error.kind(),

@@ -21,7 +21,10 @@ use super::own::OwnConnection;
 use crate::callee::PortId;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
 use crate::transport::mux::{Growth, Multiplexer, NewStream, Side};
-use crate::upstream::retirement::{AGE_MAX, Retirement, Way};
+use crate::upstream::retirement::{Retirement, Way};
+
+/// How long a connection takes new streams. The next one checks the certificates again.
+const AGE_MAX: Duration = Duration::from_secs(600);
 
 /// A connection without streams is kept so long, because a stream costs much less than a handshake.
 const IDLE_MAX: Duration = Duration::from_secs(55);
@@ -185,8 +188,8 @@ impl MultiplexedConnections {
         }
     }
 
-    /// Ends the connections that are old or unused, or whose way ends.
-    pub(super) fn sweep(&self, now: Instant) {
+    /// Ends the connections that are old or unused, or whose way ends. A process that `stops` ends all.
+    pub(super) fn sweep(&self, stops: bool, now: Instant) {
         self.all.lock().retain(|_, entries| {
             entries.retain_mut(|entry| {
                 if entry.multiplexer.occupancy().streams > 0 {
@@ -194,7 +197,7 @@ impl MultiplexedConnections {
                 }
 
                 let is_old = now > entry.opened + AGE_MAX || now > entry.used + IDLE_MAX;
-                if is_old || entry.retirement.is_final(now) {
+                if stops || is_old || entry.retirement.is_final(0, now) {
                     entry.multiplexer.go_away();
                 }
                 !entry.multiplexer.is_going_away()
@@ -260,7 +263,7 @@ impl Entry {
 /// Begins a stream in the best of `entries`.
 fn begin(entries: &[Entry], now: Instant) -> Option<(Entry, NewStream)> {
     let usable: Vec<&Entry> = (entries.iter())
-        .filter(|entry| !entry.retirement.is_due(now))
+        .filter(|entry| !entry.retirement.is_due(0, now))
         .collect();
     let occupancies: Vec<_> = usable.iter().map(|entry| entry.multiplexer.occupancy()).collect();
 

@@ -26,7 +26,7 @@ use crate::transport::mtls::{Server, is_workload};
 use crate::transport::nested::Offer;
 use crate::transport::opening::Content;
 use crate::upstream::Upstream;
-use crate::upstream::retirement::{AGE_MAX, FALLBACK_AGE_MAX, Retirement, Way};
+use crate::upstream::retirement::{FALLBACK_AGE_MAX, Retirement, Way};
 use crate::upstream::route::Route;
 
 /// How long a flow waits for a tunnel that is being dialled or replaced. A gateway restarts in less time.
@@ -88,16 +88,17 @@ struct AcceptedFlow {
 
 impl AcceptedFlow {
     fn into_success(self, upstream: &Upstream, destination: Destination<'_>) -> Success {
-        let age_max = match (self.path.announces_leaving(), destination.is_fallback) {
-            (false, _) => UNANNOUNCED_AGE_MAX,
-            (true, true) => FALLBACK_AGE_MAX,
-            (true, false) => AGE_MAX,
+        let now = upstream.process.now();
+        let retirement = Retirement {
+            at: (!self.path.announces_leaving()).then(|| now + UNANNOUNCED_AGE_MAX),
+            idle_at: destination.is_fallback.then(|| now + FALLBACK_AGE_MAX),
+            ..Retirement::of_way(Way::Flow(self.path))
         };
 
         Success {
             backend: self.backend,
             is_nested: self.is_nested,
-            retirement: Retirement::of_way(Way::Flow(self.path), age_max, upstream.process.now()),
+            retirement,
         }
     }
 }

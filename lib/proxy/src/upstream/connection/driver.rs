@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
@@ -15,15 +14,12 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Gathered;
 
 use crate::codec::h2::growth::WindowGrowth;
-use crate::codec::h2::settings::WINDOW_OF_STREAM;
 
 /// What only an HTTP/2 connection needs.
 #[derive(Debug)]
 pub(crate) struct Http2Options {
     /// The first window of each response.
     pub(crate) window: u32,
-    /// Set for a [wide](crate::codec::h2::settings::WIDE_WINDOW_OF_STREAM) connection, which holds it while it is open.
-    pub(crate) wide: Option<Arc<()>>,
     /// Notified as soon as the server takes no further requests.
     pub(crate) going_away: Option<Arc<Notify>>,
     /// Shared by a client and its connections. If it is set, only the last of them notifies `going_away`.
@@ -31,11 +27,11 @@ pub(crate) struct Http2Options {
     pub(crate) growth: Option<WindowGrowth>,
 }
 
+#[cfg(test)]
 impl Default for Http2Options {
     fn default() -> Self {
         Self {
-            window: WINDOW_OF_STREAM,
-            wide: None,
+            window: crate::codec::h2::settings::WINDOW_OF_STREAM,
             going_away: None,
             siblings: None,
             growth: None,
@@ -43,18 +39,10 @@ impl Default for Http2Options {
     }
 }
 
-/// What the handles of a connection share with its task.
-#[derive(Debug)]
-pub(super) struct HandleState {
-    /// Lets the task see a GOAWAY.
-    pub(super) sender: Mutex<SendRequest<Bytes>>,
-    pub(super) has_grown: AtomicBool,
-    pub(super) is_wide: bool,
-}
-
 pub(super) struct Driver {
     pub(super) connection: h2::client::Connection<Gathered<Stream>>,
-    pub(super) handles: Weak<HandleState>,
+    /// Each handle of the connection refers to it. It lets this task see a GOAWAY.
+    pub(super) handles: Weak<Mutex<SendRequest<Bytes>>>,
     pub(super) options: Http2Options,
 }
 
@@ -84,7 +72,7 @@ impl Driver {
 
     fn report_going_away(&mut self, has_ended: bool) {
         // Without handles, this side has given the connection up.
-        let refuses = |handles: Arc<HandleState>| has_ended || !takes_requests(&mut handles.sender.lock());
+        let refuses = |sender: Arc<Mutex<_>>| has_ended || !takes_requests(&mut sender.lock());
         let Some(going_away) =
             (self.options.going_away).take_if(|_| self.handles.upgrade().is_some_and(refuses))
         else {
@@ -101,10 +89,7 @@ impl Driver {
         let growth = self.options.growth.as_mut()?;
         // One handle is that of the pool.
         let requests = self.handles.strong_count().saturating_sub(1);
-        let size = growth.on_received(stream.take_received(), requests, Instant::now())?;
-
-        self.handles.upgrade()?.has_grown.store(true, Ordering::Relaxed);
-        Some(size)
+        growth.on_received(stream.take_received(), requests, Instant::now())
     }
 }
 

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tombolo_clusterset::balance::places::Place;
+use tombolo_clusterset::balance::choice::Purpose;
 use tombolo_clusterset::balance::select::{Plan, SHARE_ALL};
 use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::{Endpoint as Address, Readiness};
@@ -32,6 +32,7 @@ fn backends() -> Backends {
         rank,
         candidates,
         share,
+        group: None,
     };
     let tiers = vec![
         tier(
@@ -73,23 +74,24 @@ fn chosen(
 ) -> Vec<String> {
     let mut rng = StdRng::seed_from_u64(1);
     let now = Instant::now();
+    let call = Call {
+        purpose: if tried.is_empty() {
+            Purpose::First
+        } else {
+            Purpose::Retry
+        },
+        tried,
+        key: client,
+        ..Call::default()
+    };
+    let choice = Choice {
+        running: None,
+        how,
+        now,
+    };
+
     let mut all: Vec<String> = (0..1_000)
-        .map(|_| {
-            address(
-                &endpoints
-                    .choose(
-                        Choice {
-                            running: None,
-                            how,
-                            key: client,
-                            now,
-                        },
-                        tried,
-                        &mut rng,
-                    )
-                    .unwrap(),
-            )
-        })
+        .map(|_| address(&endpoints.choose(&call, choice, &mut rng).unwrap().0))
         .collect();
     all.sort();
     all.dedup();
@@ -181,17 +183,16 @@ fn a_connection_tries_five_endpoints_of_a_cluster_and_then_the_next_cluster() {
     let choice = Choice {
         running: None,
         how: &Balancing::default(),
-        key: None,
         now: Instant::now(),
     };
     let is_remote = |attempt: &Attempt| attempt.cluster().is_some();
     let of_flow: Vec<bool> = endpoints
-        .attempts(choice, &mut rng)
+        .attempts(None, choice, &mut rng)
         .iter()
         .map(is_remote)
         .collect();
     assert_eq!(of_flow, [false, false, false, false, false, true]);
-    let first = endpoints.choose(choice, &[], &mut rng).unwrap();
+    let (first, _) = endpoints.choose(&Call::default(), choice, &mut rng).unwrap();
     let of_request = endpoints.beginning_with(&first, None, &mut rng);
     let of_request: Vec<bool> = of_request.iter().map(|one| is_remote(&one.attempt)).collect();
     assert_eq!(of_request, [[false; 5], [true; 5]].concat());
@@ -209,11 +210,16 @@ fn a_sidecar_calls_only_as_many_endpoints_of_another_cluster_as_its_requests_nee
         let mut rng = StdRng::seed_from_u64(seed);
         let choice = Choice {
             how,
-            key: None,
             running,
             now: Instant::now(),
         };
-        let chosen = (0..20_000).map(|_| endpoints.choose(choice, &[], &mut rng).unwrap().address);
+        let chosen = (0..20_000).map(|_| {
+            endpoints
+                .choose(&Call::default(), choice, &mut rng)
+                .unwrap()
+                .0
+                .address
+        });
         chosen.collect::<std::collections::BTreeSet<_>>()
     };
     let usual = Balancing::default();
@@ -226,40 +232,21 @@ fn a_sidecar_calls_only_as_many_endpoints_of_another_cluster_as_its_requests_nee
 }
 
 #[test]
-fn a_last_retry_leaves_its_cluster_once_unless_the_call_has_a_key() {
-    let place = |id, is_planned| Place {
-        cluster: cluster(id),
-        pods: 1,
-        is_planned,
-        takes_moved_calls: true,
-        round_trip: Default::default(),
-    };
-    let failover = PortFailover {
-        service: "shop/web".parse().unwrap(),
-        moves_requests: true,
-        moves_flows: true,
-        spill: None,
-        moves: Arc::default(),
-        memory: Arc::default(),
-    };
-    failover.set_places(vec![place("home", true), place("far", false)]);
+fn an_endpoint_that_gets_unready_is_kept_but_not_chosen() {
+    let mut known = EndpointTable::new();
+    let before = Endpoints::new(&backends(), None, &mut known);
 
-    let mut endpoints = Endpoints::of(&backends());
-    endpoints.failover = Some(Arc::new(failover));
-    let all: Vec<_> = endpoints.iter().cloned().collect();
+    let mut changed = backends();
+    for (at, why) in [(1, LeftOut::Withdrawn), (0, LeftOut::NotReady)] {
+        let gone = changed.plan.tiers[at].candidates.remove(0);
+        changed
+            .plan
+            .left_out
+            .push((gone.cluster, Some(gone.endpoint), why));
+    }
+    let after = Endpoints::new(&changed, None, &mut known);
 
-    let elsewhere = |tried: &[Arc<Endpoint>], key| {
-        let choice = Choice {
-            how: &Balancing::LeastLatency,
-            key,
-            running: Some(1),
-            now: Instant::now(),
-        };
-        endpoints
-            .choose_elsewhere(choice, tried, &mut StdRng::seed_from_u64(1))
-            .map(|chosen| address(&chosen))
-    };
-    assert_eq!(elsewhere(&all[..1], None).as_deref(), Some("10.1.0.1"));
-    assert_eq!(elsewhere(&all[1..], None), None);
-    assert_eq!(elsewhere(&all[..1], Some([192, 0, 2, 1].into())), None);
+    assert_eq!(after.unready.len(), 1);
+    assert!(Arc::ptr_eq(&after.unready[0], before.iter().next().unwrap()));
+    assert_eq!(chosen(&after, &Balancing::Random, None, &[]), ["10.0.0.2"]);
 }

@@ -392,16 +392,20 @@ pub(crate) const BACKOFF: Duration = Duration::from_millis(25);
 /// The longest pause is ten times the first one, as in Envoy.
 pub(crate) const BACKOFF_GROWTH: u32 = 10;
 
-/// The retries of Gateway API: after these codes, failed connections and timeouts. `backoff` is the shortest pause.
+const GRPC_UNAVAILABLE: u16 = 14;
+
+/// The retries of Gateway API: after these codes and gRPC's `UNAVAILABLE`, and for idempotent methods also after resets and timeouts.
+/// `backoff` is the shortest pause.
 pub(crate) fn retry(codes: Vec<u16>, attempts: u32, backoff: Option<Duration>) -> Retry {
     let backoff = backoff.unwrap_or(BACKOFF);
     Retry {
         attempts,
         on: RetryOn {
             codes: codes.into_iter().map(|code| code..=code).collect(),
+            grpc: [GRPC_UNAVAILABLE].into(),
             reset: true,
             timeout: true,
-            ..RetryOn::default()
+            needs_idempotence: true,
         },
         backoff,
         backoff_min: backoff,

@@ -104,23 +104,33 @@ fn only_the_share_of_an_unknown_backend_fails() {
 }
 
 #[test]
-fn a_retry_follows_resets_and_timeouts_and_waits_at_least_the_backoff() {
+fn a_retry_repeats_no_post_after_a_reset_or_timeout_and_waits_at_least_the_backoff() {
     let rule = first_rule(route(
         "a",
         &[service()],
         &with(to("a"), &json!({ "retry": { "backoff": "200ms" } })),
     ));
-    let facts = Facts {
-        is_idempotent: false,
-        is_complete: true,
-        tries: 1,
+    let is_retried = |is_idempotent, outcome| {
+        let facts = Facts {
+            is_idempotent,
+            may_repeat: false,
+            is_complete: true,
+            tries: 1,
+        };
+        again(rule.retry.as_deref(), facts, outcome) == Some(RetryReason::Wanted)
     };
     for outcome in [TryEnd::Lost, TryEnd::TimedOut] {
-        assert_eq!(
-            again(rule.retry.as_deref(), facts, outcome),
-            Some(RetryReason::Wanted)
+        assert!(
+            is_retried(true, outcome) && !is_retried(false, outcome),
+            "{outcome:?}"
         );
     }
+    let unavailable = TryEnd::Answered {
+        status: 200,
+        grpc: Some(14),
+    };
+    assert!(is_retried(false, unavailable));
+
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..100 {
         let pause = pause(rule.retry.as_deref(), RetryReason::Wanted, 1, &mut rng);
