@@ -154,7 +154,7 @@ capacity: build release ## One sidecar, and one ingress gateway, each hold 10,00
 
 .PHONY: liveness
 liveness: build release ## Calls leave a vanished cluster within a second and avoid a sick replica, and a link with loss stays up; needs root
-	$(RELEASED) $(NETWORK_TEST) vanishing vanishing-kept short-gap sick-replica lossy
+	$(RELEASED) $(NETWORK_TEST) vanishing vanishing-kept short-gap lost-requests slow-connects busy-channel sick-replica lossy
 
 .PHONY: old-kernel
 old-kernel: build release $(CACHE)/old-kernel ## In QEMU with Debian's kernel: a drill, the capture rules, refusals, and a proxy of node mode

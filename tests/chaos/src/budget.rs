@@ -11,6 +11,8 @@ pub struct Budget {
     pub failed: usize,
     /// Allowed failed requests that were in flight at a failure. None: no limit.
     pub interrupted: Option<usize>,
+    /// Allowed stranded requests at one failure.
+    pub stranded: usize,
     /// Allowed p99 of the failover time of new requests.
     pub failover_p99_ms: Option<f64>,
     /// Allowed time without answers to datagrams after a failure. Zero: no datagram may be lost, not even in flight.
@@ -30,6 +32,7 @@ impl Budget {
     pub const NOTHING: Self = Self {
         failed: 0,
         interrupted: Some(0),
+        stranded: 0,
         failover_p99_ms: None,
         datagram_outage_ms: Some(0.0),
         datagrams_lost_per_mille: Some(0.0),
@@ -42,6 +45,8 @@ impl Budget {
     /// A cluster or the path to it is lost, and another one takes over.
     pub const FAILOVER: Self = Self {
         interrupted: None,
+        // One for each connection that the sidecar keeps. It gets 20 requests before it notices the failure.
+        stranded: 4,
         // New flows must fail over in under 1 s.
         failover_p99_ms: Some(1_000.0),
         // Running flows are reset when the link is Down, 1.1 s after the failure (`LinkProfile::LAN`). Their next
@@ -56,6 +61,7 @@ impl Budget {
         let Self {
             failed,
             interrupted,
+            stranded,
             failover_p99_ms,
             datagram_outage_ms,
             datagrams_lost_per_mille,
@@ -78,6 +84,11 @@ impl Budget {
             "requests_interrupted",
             figures.requests_interrupted as f64,
             interrupted.map(|limit| limit as f64),
+        );
+        check(
+            "requests_stranded",
+            figures.requests_stranded as f64,
+            Some(stranded as f64),
         );
         check(
             "stale DNS answers",
@@ -158,6 +169,7 @@ mod tests {
         Figures {
             requests_total: 1_000,
             requests_interrupted: 0,
+            requests_stranded: 0,
             requests_failed: 0,
             failures: vec![],
             request: Some(times),
@@ -182,7 +194,8 @@ mod tests {
         assert_eq!(Budget::FAILOVER.exceeded_by(&good_figures()), [""; 0]);
         assert_eq!(Budget::FAILOVER.gaps_in(&good_figures()), [""; 0]);
         type Change = fn(&mut Figures);
-        let table: [(&str, Change); 8] = [
+        let table: [(&str, Change); 9] = [
+            ("requests_stranded", |figures| figures.requests_stranded = 5),
             ("requests_failed", |figures| figures.requests_failed = 1),
             ("stale DNS", |figures| figures.dns_stale = 1),
             ("failed DNS", |figures| figures.dns_failed = 1),

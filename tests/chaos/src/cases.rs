@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 use tombolo_chaos::discovery::{self, generated, operations};
-use tombolo_chaos::network::{self, capacity, crowd, differential, hedges, liveness};
+use tombolo_chaos::network::{self, capacity, crowd, differential, liveness, requests};
 use tombolo_chaos::{combined, goodput, report, verdicts};
 use tombolo_goodput::scenario::Scenario;
 use tombolo_lab::pair::Way;
@@ -21,7 +21,7 @@ const CASE_LIMIT: Duration = Duration::from_secs(400);
 /// What the cases test.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Subject {
-    /// Compare the way between two clusters with plain TCP; further cases are `crowd`, `full-sidecar`, `full-edge`, `vanishing`, `vanishing-kept`, `short-gap`, `sick-replica` and `lossy`
+    /// Compare the way between two clusters with plain TCP; further cases are `crowd`, `full-sidecar`, `full-edge`, `vanishing`, `vanishing-kept`, `short-gap`, `lost-requests`, `slow-connects`, `busy-channel`, `sick-replica` and `lossy`
     Network {
         /// Leave out what earlier releases do not survive
         #[arg(long)]
@@ -116,7 +116,10 @@ async fn run_case(subject: &Subject, case: &str, lab: &mut Lab) -> Result<String
         (Subject::Network { .. }, "full-edge") => capacity::run(lab, Way::Edge).await,
         (Subject::Network { .. }, "vanishing") => liveness::vanishing_cluster(lab).await,
         (Subject::Network { .. }, "vanishing-kept") => liveness::vanishing_under_kept_connections(lab).await,
-        (Subject::Network { .. }, "short-gap") => hedges::short_gap(lab).await,
+        (Subject::Network { .. }, "short-gap") => requests::short_gap(lab).await,
+        (Subject::Network { .. }, "lost-requests") => requests::lost_cluster(lab).await,
+        (Subject::Network { .. }, "slow-connects") => requests::slow_connects(lab).await,
+        (Subject::Network { .. }, "busy-channel") => liveness::busy_channel(lab).await,
         (Subject::Network { .. }, "sick-replica") => liveness::sick_replica(lab).await,
         (Subject::Network { .. }, "lossy") => liveness::lossy_link(lab).await,
         (Subject::Network { calm, .. }, _) => {

@@ -3,6 +3,9 @@
 //! The terms are the same as for drills: `requests_interrupted` were in flight during a failure and failed.
 //! `requests_failed` are all other requests that failed for a client. A client never retries, and its timeout is longer
 //! than failure detection takes.
+//!
+//! A sidecar keeps connections, and sends requests into them until it notices the failure. Such a request is *stranded*: it
+//! waits for the reset of its connection, or for the end of the failure.
 
 use serde::{Deserialize, Serialize};
 use tombolo_clusterset::LossPolicy;
@@ -20,6 +23,9 @@ const STALE_AFTER_US: u64 = 1_000_000;
 
 /// Lost datagrams count for a failure if they were sent within this time after it.
 const OUTAGE_US: u64 = 5_000_000;
+
+/// A request can be stranded if it begins within this time after a failure, and then waits twice as long.
+const DETECTION_US: u64 = 1_000_000;
 
 /// Number of reported failure reasons.
 const REASONS_MAX: usize = 8;
@@ -115,6 +121,8 @@ pub struct Figures {
     pub requests_total: usize,
     /// Failed requests that were in flight at a failure.
     pub requests_interrupted: usize,
+    /// The most stranded requests of one failure. They count neither as failed, nor for the failover time.
+    pub requests_stranded: usize,
     /// All other failed requests.
     pub requests_failed: usize,
     /// Reasons of the failures, the most frequent first.
@@ -158,7 +166,11 @@ impl Figures {
     pub fn of(evidence: &Evidence<'_>) -> Self {
         let failures = Failure::all(evidence.events);
         let requests = || evidence.record.samples.iter().filter(|sample| is_request(sample));
-        let failed: Vec<&Sample> = requests().filter(|sample| sample.failed()).collect();
+        let is_stranded = |sample: &Sample| failures.iter().any(|failure| failure.stranded(sample));
+        let stranded = |failure: &Failure| requests().filter(|sample| failure.stranded(sample)).count();
+        let failed: Vec<&Sample> = requests()
+            .filter(|sample| sample.failed() && !is_stranded(sample))
+            .collect();
         let interrupted = failed
             .iter()
             .filter(|sample| failures.iter().any(|failure| failure.interrupted(sample)))
@@ -170,6 +182,7 @@ impl Figures {
         Self {
             requests_total: requests().count(),
             requests_interrupted: interrupted,
+            requests_stranded: failures.iter().map(stranded).max().unwrap_or_default(),
             requests_failed: failed.len() - interrupted,
             failures: reasons(&failed),
             request: Times::of(served.map(|sample| sample.ended_us - sample.started_us).collect()),
@@ -231,6 +244,12 @@ impl Failure {
     fn interrupted(&self, sample: &Sample) -> bool {
         sample.in_flight_within(self.at_us, self.done_us)
     }
+
+    fn stranded(&self, sample: &Sample) -> bool {
+        sample.kind == Kind::Sidecar
+            && (self.at_us..self.done_us + DETECTION_US).contains(&sample.started_us)
+            && sample.ended_us - sample.started_us > 2 * DETECTION_US
+    }
 }
 
 /// The failover times, as described at [`Figures::failover`]. They are computed separately for calls through the
@@ -242,7 +261,7 @@ fn failover(record: &Record, failures: &[Failure], affected: Affected) -> Option
         Affected::Path => !sample.failed(),
     };
     let mut took = Vec::new();
-    for Failure { at_us, next_us, .. } in failures {
+    for failure @ Failure { at_us, next_us, .. } in failures {
         for kind in [Kind::Gateway, Kind::Sidecar] {
             let later = || {
                 let of_kind = record.samples.iter().filter(|sample| sample.kind == kind);
@@ -255,7 +274,8 @@ fn failover(record: &Record, failures: &[Failure], affected: Affected) -> Option
             else {
                 continue;
             };
-            let met = later().filter(|sample| sample.started_us < first && !sample.failed());
+            let met = later()
+                .filter(|sample| sample.started_us < first && !sample.failed() && !failure.stranded(sample));
             took.extend(met.map(|sample| sample.ended_us - at_us));
         }
     }

@@ -13,7 +13,7 @@ mod clients;
 pub mod crowd;
 pub mod differential;
 mod gateways;
-pub mod hedges;
 pub mod liveness;
 mod overhead;
 pub mod plan;
+pub mod requests;

@@ -162,12 +162,13 @@ impl StoryResult {
         };
         let time = |p99: Option<f64>| p99.map_or("-".to_owned(), |p99| format!("{p99:.0} ms"));
         let mut line = format!(
-            "{:<26} {verdict:<12} failover {:>7}  failed {} of {}, interrupted {}  stale {}  propagation {:>7}  datagrams lost {} of {}",
+            "{:<26} {verdict:<12} failover {:>7}  failed {} of {}, interrupted {}, stranded {}  stale {}  propagation {:>7}  datagrams lost {} of {}",
             self.story,
             time(figures.failover.map(|times| times.p99_ms)),
             figures.requests_failed,
             figures.requests_total,
             figures.requests_interrupted,
+            figures.requests_stranded,
             figures.dns_stale,
             time(figures.propagation.map(|times| times.p99_ms)),
             figures.datagrams_lost + figures.datagrams_lost_to_failures,

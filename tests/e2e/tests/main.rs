@@ -18,6 +18,7 @@ mod first_use;
 mod manifests;
 mod observability;
 mod refusals;
+mod repeats;
 mod requests;
 mod restarts;
 mod shop;

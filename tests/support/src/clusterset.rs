@@ -326,13 +326,31 @@ impl Clusterset {
         let request = serde_json::json!({
             "op": "kill", "cluster": cluster, "role": role, "hold_ms": u64::try_from(hold.as_millis()).expect("short"),
         });
+        let answer = self.ask_up(&request);
+        assert_eq!(answer["answer"], "killed", "{answer}");
+        answer
+    }
+
+    /// The process `role` of `cluster`. None while it does not run.
+    ///
+    /// # Panics
+    /// If `up` does not answer.
+    #[must_use]
+    pub fn pid(&self, cluster: &str, role: &str) -> Option<Pid> {
+        let status = self.ask_up(&serde_json::json!({ "op": "status" }));
+        let mut processes = status["processes"].as_array()?.iter();
+        let process = processes.find(|one| one["cluster"] == cluster && one["role"] == role)?;
+
+        let pid = i32::try_from(process["pid"].as_i64()?).ok()?;
+        (pid > 0).then(|| Pid::from_raw(pid))
+    }
+
+    fn ask_up(&self, request: &Value) -> Value {
         let mut stream = UnixStream::connect(self.data_dir().join("up.sock")).expect("up listens");
         writeln!(stream, "{request}").expect("up reads");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("up answers");
-        let answer: Value = serde_json::from_str(&answer).expect("JSON");
-        assert_eq!(answer["answer"], "killed", "{answer}");
-        answer
+        serde_json::from_str(&answer).expect("JSON")
     }
 
     /// Stops `up` with SIGINT, waits for it, and returns its exit code.

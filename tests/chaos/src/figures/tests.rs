@@ -52,6 +52,22 @@ fn figures(samples: Vec<Sample>) -> Figures {
 }
 
 #[test]
+fn only_a_long_request_that_a_sidecar_gets_before_it_notices_the_failure_is_stranded() {
+    let soon = 10 * SECOND + SECOND / 2;
+
+    for (kind, started, ended, stranded) in [
+        (Kind::Sidecar, soon, 15 * SECOND, 1),
+        (Kind::Gateway, soon, 15 * SECOND, 0),
+        (Kind::Sidecar, soon, 12 * SECOND, 0),
+        (Kind::Sidecar, 12 * SECOND, 17 * SECOND, 0),
+    ] {
+        let figures = figures(vec![Sample::new(kind, started, ended, None)]);
+        let counted = (figures.requests_stranded, figures.requests_failed);
+        assert_eq!(counted, (stranded, 1 - stranded), "{kind:?} {started} to {ended}");
+    }
+}
+
+#[test]
 fn only_requests_in_flight_at_the_failure_count_as_interrupted() {
     let table = [
         // (started, ended, interrupted, failed)

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 use tombolo_lab::client::{Call, Caller, ClientKind, Load, Outcome, Request};
+use tombolo_lab::fleet::Role;
 use tombolo_lab::pair::{self, CALLER, Gateways, SERVER, Way};
 use tombolo_lab::wait::{SETTLE_LIMIT, until};
 use tombolo_lab::wide_area::{EKS, Fault, Link, Node};
@@ -42,6 +43,9 @@ const BEFORE_FAILURE: Duration = Duration::from_secs(6);
 
 /// How long calls go on after it.
 const AFTER_FAILURE: Duration = Duration::from_secs(3);
+
+/// How long a stream keeps its channel busy.
+const CHANNEL_TIME: Duration = Duration::from_secs(8);
 
 const LOSSY_LINK: Link = Link::clean(80).with_loss(0.01);
 
@@ -99,7 +103,7 @@ pub async fn vanishing_cluster(lab: &mut Lab) -> Result<String> {
 /// Lets the serving cluster vanish under a pool and a gRPC channel without sidecars. Returns a line with figures for each.
 ///
 /// # Errors
-/// A call that began after [`FAILOVER_MAX`] was not served by the standby within that time, or a GET has failed.
+/// A call that began after [`FAILOVER_MAX`] was not served by the standby within that time.
 pub async fn vanishing_under_kept_connections(lab: &mut Lab) -> Result<String> {
     let web = Service::new("web", Port::new("http", pair::PORT, Protocol::Http), 2);
     let exporters = [SERVER, STANDBY].map(|node| Cluster::new(node).exporting([web.clone()]));
@@ -131,12 +135,6 @@ pub async fn vanishing_under_kept_connections(lab: &mut Lab) -> Result<String> {
 
     let mut lines = Vec::new();
     for (caller, calls) in callers.iter().zip(calls) {
-        let failed = calls.iter().find(|call| call.outcome != Outcome::Served);
-        ensure!(
-            caller.kind == ClientKind::Grpc || failed.is_none(),
-            "a GET got no copy: {failed:?}"
-        );
-
         let is_bad = |call: &&Call| !call.is_served_by(STANDBY) || call.wait > FAILOVER_MAX;
         let last_bad = calls
             .iter()
@@ -154,6 +152,105 @@ pub async fn vanishing_under_kept_connections(lab: &mut Lab) -> Result<String> {
         lines.push(line);
     }
     Ok(lines.join("\n"))
+}
+
+/// Stops or freezes each gateway replica in turn, under gRPC channels that a stream keeps busy. Returns a line for each run.
+///
+/// # Errors
+/// A call has failed although its gateway has announced its end, or calls have not left a frozen replica.
+pub async fn busy_channel(lab: &mut Lab) -> Result<String> {
+    let web = Service::new("web", Port::new("grpc", pair::PORT, Protocol::Http), 1);
+    let home = Cluster::new(CALLER).with(Role::Sidecar).exporting([Service {
+        pods: Vec::new(),
+        ..web.clone()
+    }]);
+    let server = Cluster::new(SERVER).with(Role::Replica).exporting([web]);
+    lab.start(Clusterset {
+        links: vec![(CALLER, SERVER, Link::clean(20))],
+        ..Clusterset::of([home, server])
+    })
+    .await?;
+
+    let mut callers = Vec::new();
+    for has_sidecar in [false, true] {
+        callers.push(Caller {
+            node: CALLER,
+            address: lab.address(CALLER, "web", has_sidecar).await?,
+            kind: ClientKind::Grpc,
+        });
+    }
+
+    let mut lines = Vec::new();
+    for (is_frozen, role) in [false, true]
+        .into_iter()
+        .flat_map(|one| [(one, Role::Gateway), (one, Role::Replica)])
+    {
+        until("both replicas have tunnels", SETTLE_LIMIT, async || {
+            has_both_replicas(lab).await
+        })
+        .await?;
+
+        let failure = async {
+            sleep(CHANNEL_TIME / 4).await;
+            let at = Instant::now();
+            if is_frozen {
+                lab.fleet.pause((SERVER, role))?;
+            } else {
+                lab.fleet.stop((SERVER, role), SETTLE_LIMIT).await?;
+            }
+            anyhow::Ok(at)
+        };
+        let calls = try_join_all(callers.iter().map(|caller| caller.call(busy_load())));
+        let (failed_at, calls) = tokio::try_join!(failure, calls)?;
+        lab.fleet.restart((SERVER, role)).await?;
+
+        let short = calls
+            .iter()
+            .flatten()
+            .filter(|call| call.request.work != Some(CHANNEL_TIME));
+        let bad: Vec<&Call> = short
+            .filter(|call| !call.is_served_by(SERVER) || call.wait > FAILOVER_MAX)
+            .collect();
+        let last = bad
+            .iter()
+            .map(|call| call.began.saturating_duration_since(failed_at))
+            .max();
+
+        let line = format!(
+            "{role:?}, frozen: {is_frozen}: {} calls were late or failed, the last one began after {last:.0?}",
+            bad.len()
+        );
+        ensure!(last.is_none_or(|last| is_frozen && last < FAILOVER_MAX), line);
+        lines.push(line);
+    }
+    Ok(lines.join("\n"))
+}
+
+/// A stream, and short calls for as long as it is open.
+fn busy_load() -> Load {
+    let stream = Request {
+        work: Some(CHANNEL_TIME),
+        ..Request::quick(CHANNEL_TIME + CALL_LIMIT)
+    };
+    let count = CHANNEL_TIME.div_duration_f64(CALL_INTERVAL) as u32;
+    let call = |number| Request {
+        at: number * CALL_INTERVAL,
+        ..Request::quick(CALL_LIMIT)
+    };
+
+    Load::of([stream].into_iter().chain((0..count).map(call)))
+}
+
+async fn has_both_replicas(lab: &Lab) -> Result<()> {
+    for role in [Role::Gateway, Role::Replica] {
+        let series = format!(
+            "tombolo_gateway_link_state{{cluster=\"{0}\",member=\"{0}\"}} ",
+            CALLER.name
+        );
+        let state = lab.metric((SERVER, role), &series).await?;
+        ensure!(state == Some(UP), "{role:?} has the link in state {state:?}");
+    }
+    Ok(())
 }
 
 /// Watches a link with loss, first idle and then busy. Returns a line with the figures.

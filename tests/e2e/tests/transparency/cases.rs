@@ -1,6 +1,7 @@
 //! Single situations that the scripts do not have. Those of a test share one clusterset.
 
 mod balancing;
+mod channels;
 mod connections;
 mod dead_hosts;
 mod earlier;
@@ -24,6 +25,12 @@ fn unusual_clients_and_servers_work_and_get_round_no_rule() {
 #[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn policies_choose_endpoints_connections_and_versions() {
     run(&[routes::CASES, versions::CASES].concat());
+}
+
+#[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
+fn a_client_keeps_its_connection_to_the_server() {
+    run(channels::CASES);
 }
 
 fn run(cases: &[fn(&mut Lab) -> Check]) {

@@ -315,6 +315,19 @@ impl Running {
 
     /// Takes all endpoints out of `services`.
     pub(super) fn remove_endpoints(&self, services: &[&Service]) {
+        self.change_endpoints(services, Vec::clear);
+    }
+
+    /// Lets all endpoints of `services` fail their readiness probe.
+    pub(super) fn make_unready(&self, services: &[&Service]) {
+        self.change_endpoints(services, |endpoints| {
+            for endpoint in endpoints {
+                endpoint["conditions"] = json!({ "ready": false, "serving": false });
+            }
+        });
+    }
+
+    fn change_endpoints(&self, services: &[&Service], change: impl Fn(&mut Vec<Value>)) {
         for (cluster, _) in CLUSTERS {
             let path = self
                 .clusterset
@@ -322,12 +335,14 @@ impl Running {
                 .join(format!("{cluster}/manifests/all.json"));
             let mut list: Value = serde_json::from_slice(&fs::read(path).expect("read")).expect("JSON");
 
-            list["items"].as_array_mut().expect("a list").retain(|object| {
-                object["kind"] != "EndpointSlice"
-                    || services
-                        .iter()
-                        .all(|service| object["metadata"]["name"] != service.name)
-            });
+            for object in list["items"].as_array_mut().expect("a list") {
+                let is_named = services
+                    .iter()
+                    .any(|service| object["metadata"]["name"] == service.name);
+                if is_named && object["kind"] == "EndpointSlice" {
+                    change(object["endpoints"].as_array_mut().expect("a list"));
+                }
+            }
             write(&self.clusterset, cluster, "all", &list);
         }
     }

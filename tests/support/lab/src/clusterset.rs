@@ -46,6 +46,8 @@ pub struct Gateway {
     pub profile: Profile,
     /// Whether its peers cannot dial it.
     pub is_outbound_only: bool,
+    /// None: the default.
+    pub reset_after_seconds: Option<u64>,
 }
 
 /// The timing of a role, for the distance between the nodes.
@@ -125,6 +127,7 @@ impl Cluster {
                 transport: "auto",
                 profile: Profile::Lan,
                 is_outbound_only: false,
+                reset_after_seconds: None,
             },
             services: Vec::new(),
         }

@@ -111,6 +111,9 @@ fn gateway_table(cluster: &Cluster, role: Role) -> String {
     if gateway.transport != "auto" {
         table += &format!("transport = \"{}\"\n", gateway.transport);
     }
+    if let Some(seconds) = gateway.reset_after_seconds {
+        table += &format!("reset_after_seconds = {seconds}\n");
+    }
     if gateway.is_outbound_only {
         table += "outbound_only = true\n";
     }
