@@ -70,7 +70,7 @@ const NOTES: &[Note] = &[
     Note {
         since: Release::new(0, 3, 0),
         needs_mesh: true,
-        change: "restarted sidecars repeat resets and timeouts if an HTTPRoute has `retry`, also for POST",
+        change: "restarted sidecars repeat idempotent requests after resets and timeouts if an HTTPRoute has `retry`",
         remedy: "to keep sending such requests once, give them a rule without `retry`",
     },
     Note {
@@ -308,6 +308,37 @@ const NOTES: &[Note] = &[
         change: "in node mode, node agents request 100m of CPU by default, so their proxies get less of a busy node",
         remedy: "to keep the old share, set `resources.nodeMode.cpu` to 250m",
     },
+    Note {
+        since: Release::new(0, 7, 0),
+        needs_mesh: false,
+        change: "a request that was sent to a lost cluster waits for the reset of its connection. Proxies then repeat only GET, HEAD and \
+                 OPTIONS, and only once",
+        remedy: "to shorten the wait, lower `gateway.resetAfterSeconds`, or give a TrafficPolicy `timeouts.backendRequest` and `retries`",
+    },
+    Note {
+        since: Release::new(0, 7, 0),
+        needs_mesh: false,
+        change: "a client of a gateway keeps one pod and one of several equally near clusters, so one gRPC channel loads one pod",
+        remedy: "to spread its calls over all pods, give the client a sidecar or several connections",
+    },
+    Note {
+        since: Release::new(0, 7, 0),
+        needs_mesh: false,
+        change: "proxies open no further HTTP/2 connection for a client's calls above the server's limit of streams; these calls wait",
+        remedy: "to run more calls at once, raise the server's limit, or let the client open more connections",
+    },
+    Note {
+        since: Release::new(0, 7, 0),
+        needs_mesh: false,
+        change: "a pod that answers 4xx more often than its neighbours gets fewer requests",
+        remedy: "to balance without results, set `loadBalancing.algorithm` in the TrafficPolicy of the service",
+    },
+    Note {
+        since: Release::new(0, 7, 0),
+        needs_mesh: true,
+        change: "the `retry` of an HTTPRoute repeats no POST or PATCH after a reset or a timeout, and retries gRPC's `UNAVAILABLE`",
+        remedy: "to repeat every method, use `retries` of a TrafficPolicy with `on: [Reset, Timeout]` instead",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.
@@ -334,5 +365,7 @@ mod tests {
         assert!(mentions("0.1.0", false, "local-first"));
         assert!(!mentions("0.3.0", false, "local-first"));
         assert!(mentions("0.5.0", false, "adaptive-failover: \"false\""));
+        assert!(mentions("0.6.0", false, "several connections"));
+        assert!(!mentions("0.7.0", true, ""));
     }
 }
