@@ -516,13 +516,9 @@ pub(crate) fn write_request(head: &RequestHead, out: &mut BytesMut) {
         out.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
     }
 
-    match (&head.upgrade, head.accepts_trailers) {
-        (Some(protocol), _) => {
-            out.extend_from_slice(b"Connection: Upgrade\r\n");
-            write_field(out, b"Upgrade", protocol);
-        }
-        (None, true) => out.extend_from_slice(b"Connection: TE\r\nTE: trailers\r\n"),
-        (None, false) => {}
+    write_connection(head.upgrade.as_ref(), head.accepts_trailers.then_some("TE"), out);
+    if head.accepts_trailers {
+        out.extend_from_slice(b"TE: trailers\r\n");
     }
     out.extend_from_slice(b"\r\n");
 }
@@ -545,21 +541,26 @@ pub(crate) fn write_response(head: &ResponseHead, connection: Connection, out: &
         out.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
     }
 
-    if let Some(protocol) = &head.upgrade {
-        out.extend_from_slice(b"Connection: Upgrade\r\n");
-        write_field(out, b"Upgrade", protocol);
-    } else if head.status >= 200 {
-        match connection {
-            Connection {
-                keeps_alive: false, ..
-            } => out.extend_from_slice(b"Connection: close\r\n"),
-            Connection { is_old: true, .. } => out.extend_from_slice(b"Connection: keep-alive\r\n"),
-            _ => {}
-        }
-    }
+    let option = if connection.keeps_alive {
+        connection.is_old.then_some("keep-alive")
+    } else {
+        Some("close")
+    };
+    write_connection(head.upgrade.as_ref(), option.filter(|_| head.status >= 200), out);
 
     out.extend_from_slice(b"\r\n");
     is_chunked
+}
+
+/// An `upgrade` may be only an offer, so the other `option` of the connection still counts (RFC 9110 §7.8).
+fn write_connection(upgrade: Option<&Bytes>, option: Option<&str>, out: &mut BytesMut) {
+    if let Some(protocol) = upgrade {
+        let options = option.map_or("Upgrade".into(), |option| format!("Upgrade, {option}"));
+        write_field(out, b"Connection", options.as_bytes());
+        write_field(out, b"Upgrade", protocol);
+    } else if let Some(option) = option {
+        write_field(out, b"Connection", option.as_bytes());
+    }
 }
 
 pub(crate) fn write_fields(headers: &Headers, out: &mut BytesMut) {

@@ -148,6 +148,36 @@ fn an_upgrade_is_passed_on_unless_it_is_to_http_2() {
     assert_eq!(ask("h2c"), None);
 }
 
+#[test]
+fn an_upgrade_hides_no_other_option_of_the_connection() {
+    let table = [
+        ("HTTP/1.1\r\nHost: x", 200, "Upgrade"),
+        ("HTTP/1.1\r\nHost: x\r\nConnection: close", 200, "Upgrade, close"),
+        ("HTTP/1.0", 200, "Upgrade, close"),
+        ("HTTP/1.0\r\nConnection: keep-alive", 200, "Upgrade, keep-alive"),
+        ("HTTP/1.1\r\nHost: x\r\nConnection: close", 101, "Upgrade"),
+    ];
+    for (client, status, options) in table {
+        let (_, connection) = request(&format!("GET / {client}\r\n\r\n")).unwrap();
+        let mut head = ResponseHead::new(status, 0);
+        head.upgrade = Some("h2".into());
+
+        let mut out = BytesMut::new();
+        write_response(&head, connection, &mut out);
+
+        let end = format!("\r\nConnection: {options}\r\nUpgrade: h2\r\n\r\n");
+        assert!(out.ends_with(end.as_bytes()), "{client:?}: {out:?}");
+    }
+}
+
+#[test]
+fn a_request_for_an_upgrade_still_accepts_trailers() {
+    let text =
+        "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, TE\r\nUpgrade: TLS/1.2\r\nTE: trailers\r\n\r\n";
+
+    assert_eq!(written(&request(text).unwrap().0), text);
+}
+
 proptest! {
     #[test]
     fn a_head_in_pieces_is_the_same_head(piece in 1usize..30) {
