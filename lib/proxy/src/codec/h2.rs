@@ -15,7 +15,7 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 
 use self::body::Receiver;
-use super::h1::head::FIELDS_MAX;
+use super::h1::head::{FIELDS_MAX, HEAD_MAX, LARGE_REQUEST, MANY_REQUEST_FIELDS, Malformed};
 use super::message::{Headers, Length, RequestHead, ResponseHead};
 
 /// Names that most gRPC calls have. `http` does not know them, and would allocate each.
@@ -42,10 +42,15 @@ pub(crate) fn reset_code(error: &io::Error) -> Option<h2::Reason> {
     error.reason().filter(|_| error.is_reset() && error.is_remote())
 }
 
-/// Whether a head has more fields than HTTP/1 allows. HTTP/2 sends each cookie as a field of its own
-/// (RFC 9113 §8.2.3).
-pub(crate) fn has_too_many_fields(map: &HeaderMap) -> bool {
-    map.len() > FIELDS_MAX && map.len() - map.get_all(http::header::COOKIE).iter().count() > FIELDS_MAX
+/// The limit of HTTP/1 that a request exceeds. HTTP/2 sends each cookie as a field of its own (RFC 9113 §8.2.3).
+pub(crate) fn exceeded_limit(head: &RequestHead) -> Option<Malformed> {
+    let fields = head.headers.iter().filter(|(name, _)| *name != b"cookie");
+    if head.headers.len() > FIELDS_MAX && fields.count() > FIELDS_MAX {
+        return Some(MANY_REQUEST_FIELDS);
+    }
+
+    let sizes = head.headers.iter().map(|(name, value)| name.len() + value.len());
+    (head.path.len() + sizes.sum::<usize>() > HEAD_MAX).then_some(LARGE_REQUEST)
 }
 
 pub(crate) fn from_map(map: &HeaderMap) -> Headers {

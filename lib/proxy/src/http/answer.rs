@@ -20,9 +20,10 @@ pub(crate) struct LocalResponse {
 
 impl LocalResponse {
     /// Replaces the reason for an error, which can name services and addresses, by the name of its status.
+    /// The reason for 431 stays, because it names only a limit.
     pub(crate) fn conceal(&mut self) {
         let headers = &mut self.head.headers;
-        if headers.take(REASON_HEADER).is_none() {
+        if self.head.status == 431 || headers.take(REASON_HEADER).is_none() {
             return;
         }
         headers.remove("grpc-message");
@@ -79,7 +80,7 @@ fn error_of(request: &RequestHead, status: u16, reason: &str) -> LocalResponse {
             401 => grpc::UNAUTHENTICATED,
             403 => grpc::PERMISSION_DENIED,
             404 => grpc::UNIMPLEMENTED,
-            429 => grpc::RESOURCE_EXHAUSTED,
+            429 | 431 => grpc::RESOURCE_EXHAUSTED,
             504 => grpc::DEADLINE_EXCEEDED,
             _ => grpc::UNAVAILABLE,
         };

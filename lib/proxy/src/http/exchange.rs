@@ -161,7 +161,7 @@ impl Exchange<'_> {
         let is_transparent = target.dedicated.is_some() && !record.is_from_sidecar();
         let is_at_gateway = session.downstream.gateway.is_some();
         match (failure.event, &mut self.reply) {
-            (None, Reply::Http1 { .. }) if is_at_gateway => {
+            (None, Reply::Http1 { .. }) if is_at_gateway && failure.status >= 500 => {
                 record.answered_here(&mut answer.head, answer.cause, &[]);
                 return Err(io::Error::other(failure.reason));
             }

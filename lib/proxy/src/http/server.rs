@@ -22,7 +22,7 @@ use crate::codec::Version;
 use crate::codec::body::Body;
 use crate::codec::h1::body::BodyDecoder;
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
-use crate::codec::h1::head::{Connection, Malformed, TOO_LARGE};
+use crate::codec::h1::head::{Connection, Malformed};
 use crate::codec::h2::body::Receiver;
 use crate::codec::h2::small_frames::{BatchReader, Bodies};
 use crate::codec::h2::windows::{Sizes, Windows};
@@ -211,10 +211,17 @@ async fn refuse(
     mut writer: Writer,
     malformed: Malformed,
 ) -> io::Result<()> {
-    handler.note_unreadable(&malformed);
-    tracing::debug!(%malformed, "refused a request");
+    report_refusal(handler, &malformed);
     writer.refuse(malformed.status, malformed.reason);
     end(reader, writer).await
+}
+
+fn report_refusal(handler: &impl Handler, reason: &Malformed) {
+    handler.note_unreadable(reason);
+
+    let Session { upstream, client, .. } = handler.session();
+    let line = |suppressed| tracing::warn!(%client, %reason, suppressed, "request refused");
+    upstream.process.warn(line);
 }
 
 /// Ends a connection after its last response.
@@ -369,9 +376,9 @@ async fn serve_stream(
 
     let head = convert::request_head(&request);
     let mut reply = Reply::Http2(respond, stall_max);
-    let served = if convert::has_too_many_fields(request.headers()) {
-        handler.note_unreadable(&TOO_LARGE);
-        let answer = answer::error(&head, TOO_LARGE.status, TOO_LARGE.reason);
+    let served = if let Some(limit) = convert::exceeded_limit(&head) {
+        report_refusal(&*handler, &limit);
+        let answer = answer::error(&head, limit.status, limit.reason);
         reply.answer(answer, head.is("HEAD")).await
     } else {
         let body = Body::Http2(request.into_body());

@@ -23,6 +23,7 @@ use super::ledger::Ticket;
 use super::{JudgedCall, Telemetry};
 use crate::callee::UNKNOWN;
 use crate::codec::body::CopyError;
+use crate::codec::h1::body::MalformedBody;
 use crate::codec::message::{Frame, Headers, Length, REASON_HEADER, RequestHead, ResponseHead};
 use crate::faults::DrillFault;
 
@@ -347,6 +348,17 @@ impl<'t> Record<'t> {
         self.labels.cause = cause;
         self.measured.response_bytes = body.len() as u64;
         self.responds(head);
+
+        if head.status == 431 && cause.is_none() {
+            self.warn("request refused");
+        }
+    }
+
+    fn warn(&self, message: &str) {
+        let Self { client, reason, .. } = self;
+        let service = self.labels.service.as_ref().map(tracing::field::display);
+        let line = |suppressed| tracing::warn!(service, %client, %reason, suppressed, "{message}");
+        self.telemetry.process.warn(line);
     }
 
     /// A sidecar that has named its workload gets the name of this one.
@@ -387,6 +399,14 @@ impl<'t> Record<'t> {
     /// Notes that the client has got only a part of the response.
     pub(crate) fn cut_off(&mut self, error: &CopyError) {
         self.reason = error.to_string();
+        let (CopyError::From(source) | CopyError::To(source)) = error;
+        if source
+            .get_ref()
+            .is_some_and(|source| source.is::<MalformedBody>())
+        {
+            self.warn("response cut off");
+        }
+
         self.labels.cause = Some(match error {
             CopyError::From(error) if error.kind() == std::io::ErrorKind::TimedOut => Cause::TimedOut,
             CopyError::From(_) => Cause::Lost,

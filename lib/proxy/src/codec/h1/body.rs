@@ -18,8 +18,8 @@ const TRAILERS_MAX: usize = 64 * 1024;
 pub(crate) enum MalformedBody {
     #[error("the body is not valid: {0}")]
     Syntax(&'static str),
-    #[error("the body is not valid: the trailers have more than 64 KiB or 200 fields")]
-    TrailersTooLarge,
+    #[error("the trailers have more than {0}")]
+    TrailersTooLarge(&'static str),
 }
 
 impl MalformedBody {
@@ -27,7 +27,7 @@ impl MalformedBody {
     pub(crate) fn status(self) -> u16 {
         match self {
             Self::Syntax(_) => 400,
-            Self::TrailersTooLarge => 431,
+            Self::TrailersTooLarge(_) => 431,
         }
     }
 }
@@ -171,7 +171,8 @@ fn trailers(input: &[u8]) -> Result<Option<(Headers, usize)>, MalformedBody> {
             Ok(Some((headers, length)))
         }
         Ok(httparse::Status::Partial) if input.len() <= TRAILERS_MAX => Ok(None),
-        Ok(_) | Err(httparse::Error::TooManyHeaders) => Err(MalformedBody::TrailersTooLarge),
+        Ok(_) => Err(MalformedBody::TrailersTooLarge("64 KiB")),
+        Err(httparse::Error::TooManyHeaders) => Err(MalformedBody::TrailersTooLarge("200 fields")),
         Err(_) => Err(MalformedBody::Syntax("the trailers are not valid")),
     }
 }

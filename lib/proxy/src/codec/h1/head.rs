@@ -35,10 +35,14 @@ const fn malformed(reason: &'static str) -> Malformed {
     Malformed { status: 400, reason }
 }
 
-pub(crate) const TOO_LARGE: Malformed = Malformed {
-    status: 431,
-    reason: "the head has more than 128 KiB or 200 fields",
-};
+const fn too_large(reason: &'static str) -> Malformed {
+    Malformed { status: 431, reason }
+}
+
+pub(crate) const LARGE_REQUEST: Malformed = too_large("the request's head is larger than 128 KiB");
+pub(crate) const MANY_REQUEST_FIELDS: Malformed = too_large("the request has more than 200 header fields");
+const LARGE_RESPONSE: Malformed = too_large("the response's head is larger than 128 KiB");
+const MANY_RESPONSE_FIELDS: Malformed = too_large("the response has more than 200 header fields");
 
 const TOO_LONG: Malformed = Malformed {
     status: 414,
@@ -85,7 +89,7 @@ pub(crate) fn take_request(
         return Err(TOO_LONG);
     }
     if !search.has_end(input) {
-        return need_more(input);
+        return need_more(input, LARGE_REQUEST);
     }
 
     let readable = readable(input);
@@ -94,9 +98,9 @@ pub(crate) fn take_request(
     let mut parser = httparse::ParserConfig::default();
     parser.allow_multiple_spaces_in_request_line_delimiters(true);
     let length = match parser.parse_request_with_uninit_headers(&mut request, &readable, &mut fields) {
-        Ok(httparse::Status::Complete(length)) => length,
-        Ok(httparse::Status::Partial) => return need_more(input),
-        Err(httparse::Error::TooManyHeaders) => return Err(TOO_LARGE),
+        Ok(httparse::Status::Complete(length)) if length <= HEAD_MAX => length,
+        Ok(_) => return need_more(input, LARGE_REQUEST),
+        Err(httparse::Error::TooManyHeaders) => return Err(MANY_REQUEST_FIELDS),
         Err(_) => return Err(malformed("the request is not valid HTTP")),
     };
 
@@ -168,11 +172,8 @@ fn percent_encoded(raw: &[u8]) -> Bytes {
     percent_encode(raw, &AsciiSet::EMPTY).to_string().into()
 }
 
-fn need_more<T>(input: &[u8]) -> Result<Option<T>, Malformed> {
-    match input.len() > HEAD_MAX {
-        true => Err(TOO_LARGE),
-        false => Ok(None),
-    }
+fn need_more<T>(input: &[u8], too_large: Malformed) -> Result<Option<T>, Malformed> {
+    (input.len() <= HEAD_MAX).then_some(None).ok_or(too_large)
 }
 
 /// Splits a request target into prefix, authority and path. It can be a path, an absolute URI, `*`, or the
@@ -212,16 +213,16 @@ pub(crate) fn take_response(
     method: &[u8],
 ) -> Result<Option<(ResponseHead, Connection)>, Malformed> {
     if !search.has_end(input) {
-        return need_more(input);
+        return need_more(input, LARGE_RESPONSE);
     }
 
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut response = httparse::Response::new(&mut []);
     let parser = response_parser();
     let length = match parser.parse_response_with_uninit_headers(&mut response, input, &mut fields) {
-        Ok(httparse::Status::Complete(length)) => length,
-        Ok(httparse::Status::Partial) => return need_more(input),
-        Err(httparse::Error::TooManyHeaders) => return Err(TOO_LARGE),
+        Ok(httparse::Status::Complete(length)) if length <= HEAD_MAX => length,
+        Ok(_) => return need_more(input, LARGE_RESPONSE),
+        Err(httparse::Error::TooManyHeaders) => return Err(MANY_RESPONSE_FIELDS),
         Err(_) => return Err(malformed("the response is not valid HTTP")),
     };
 

@@ -27,6 +27,9 @@ const WINDOW_OF_CONNECTION: u32 = STREAMS_MAX * WINDOW_OF_STREAM;
 /// share of frames that arrive after a refusal, so a smaller budget would run out.
 const SMALL_FRAMES_MAX: usize = WINDOW_OF_CONNECTION as usize;
 
+/// `h2` refuses a larger head without a reason. So this is above the limit that the proxy checks and names.
+const HEADER_LIST_MAX: u32 = 2 * HEAD_MAX as u32;
+
 /// For connections of clients. Each request has this `window`.
 pub(crate) fn server(window: u32) -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
@@ -35,7 +38,7 @@ pub(crate) fn server(window: u32) -> h2::server::Builder {
         .initial_connection_window_size(WINDOW_OF_CONNECTION)
         .data_frame_budget(SMALL_FRAMES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(HEAD_MAX as u32)
+        .max_header_list_size(HEADER_LIST_MAX)
         // A client may cancel all its calls at once.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .max_concurrent_reset_streams(STREAMS_MAX as usize)
@@ -56,7 +59,7 @@ pub(crate) fn public_server() -> h2::server::Builder {
         // of frames that arrive after a request was refused.
         .data_frame_budget(usize::MAX)
         .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(HEAD_MAX as u32)
+        .max_header_list_size(HEADER_LIST_MAX)
         // A late frame of a refused call is an error once its stream is forgotten.
         .max_concurrent_reset_streams(self::STREAMS_MAX as usize)
         .max_pending_accept_reset_streams(STREAMS_MAX as usize);

@@ -92,6 +92,24 @@ fn ambiguous_requests_are_refused() {
 }
 
 #[test]
+fn a_head_beyond_a_limit_is_refused_also_if_it_arrives_at_once() {
+    let large = format!("a: {}\r\n", "b".repeat(HEAD_MAX));
+    let many = "a: b\r\n".repeat(FIELDS_MAX + 1);
+    let table = [
+        (large, LARGE_REQUEST, LARGE_RESPONSE),
+        (many, MANY_REQUEST_FIELDS, MANY_RESPONSE_FIELDS),
+    ];
+    for (fields, of_request, of_response) in table {
+        let refused = request(&format!("GET / HTTP/1.0\r\n{fields}\r\n")).err();
+        assert_eq!(refused, Some(of_request));
+
+        let mut input = BytesMut::from(format!("HTTP/1.1 200 OK\r\n{fields}\r\n").as_bytes());
+        let refused = take_response(&mut input, &mut Search::default(), b"GET").err();
+        assert_eq!(refused, Some(of_response));
+    }
+}
+
+#[test]
 fn http_1_0_keeps_the_connection_only_when_asked() {
     let (_, connection) = request("GET / HTTP/1.0\r\n\r\n").unwrap();
     assert_eq!((connection.keeps_alive, connection.is_old), (false, true));
