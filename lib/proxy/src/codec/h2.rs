@@ -13,6 +13,7 @@ use h2::ext::Protocol;
 use http::header::HeaderName;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use percent_encoding::{AsciiSet, percent_encode};
 
 use self::body::Receiver;
 use super::h1::head::{FIELDS_MAX, HEAD_MAX, LARGE_REQUEST, MANY_REQUEST_FIELDS, Malformed};
@@ -26,6 +27,9 @@ static GRPC_NAMES: [HeaderName; 5] = [
     HeaderName::from_static("grpc-encoding"),
     HeaderName::from_static("grpc-accept-encoding"),
 ];
+
+/// HTTP/1 passes these bytes in a target, but `http` refuses them in a path or in a query.
+const UNSENDABLE: &AsciiSet = &AsciiSet::EMPTY.add(b'"').add(b'<').add(b'>').add(b'`');
 
 pub(crate) fn of_h2(error: h2::Error) -> io::Error {
     match error.is_io() {
@@ -126,7 +130,9 @@ pub(crate) fn request(head: &RequestHead) -> Option<Request<()>> {
     } else {
         Scheme::HTTP
     });
-    parts.path_and_query = PathAndQuery::from_maybe_shared(head.path.clone()).ok();
+    parts.path_and_query = PathAndQuery::from_maybe_shared(head.path.clone())
+        .or_else(|_| percent_encode(&head.path, UNSENDABLE).to_string().try_into())
+        .ok();
 
     let authority = match head.authority.is_empty() {
         true => Bytes::from_static(b"localhost"),
