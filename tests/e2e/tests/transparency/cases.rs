@@ -4,6 +4,7 @@ mod balancing;
 mod connections;
 mod dead_hosts;
 mod earlier;
+mod limits;
 mod peer;
 mod protocols;
 mod routes;

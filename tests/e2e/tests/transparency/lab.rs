@@ -276,6 +276,15 @@ impl Running {
         [first, SocketAddr::new(first.ip(), first.port() + offset)]
     }
 
+    /// The logs of all processes with this role.
+    pub(super) fn log(&self, role: &str) -> String {
+        let files = fs::read_dir(self.clusterset.data_dir().join("logs")).expect("there are logs");
+        let of_role = files
+            .flatten()
+            .filter(|file| file.file_name().to_string_lossy().contains(role));
+        of_role.flat_map(|file| fs::read_to_string(file.path())).collect()
+    }
+
     /// What `explain request` says about a call to `service`.
     pub(super) fn explained(&self, service: &Service) -> Value {
         let url = format!(

@@ -18,7 +18,7 @@ pub(super) const CASES: &[fn(&mut Lab) -> Check] = &[
     an_application_behind_a_sidecar_keeps_http1,
 ];
 
-fn service(lab: &mut Lab, way: Way, policy: &str) -> Service {
+pub(super) fn service(lab: &mut Lab, way: Way, policy: &str) -> Service {
     let service = lab.service(way, "http", 1);
     lab.policy(&destination_rule(
         &service,
@@ -28,7 +28,7 @@ fn service(lab: &mut Lab, way: Way, policy: &str) -> Service {
 }
 
 /// Answers with the method in a header, and with the body of the request.
-fn echo_http2(stream: &mut TcpStream) -> io::Result<()> {
+pub(super) fn echo_http2(stream: &mut TcpStream) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -113,7 +113,7 @@ fn echo_http1(stream: &mut TcpStream) -> io::Result<()> {
 }
 
 /// Head and body of the response to an HTTP/2 request.
-fn curl(address: SocketAddr, path: &str, options: &[&str]) -> String {
+pub(super) fn curl(address: SocketAddr, path: &str, options: &[&str]) -> String {
     let mut command = Command::new("curl");
     command.args([
         "--silent",
