@@ -8,6 +8,7 @@ mod limits;
 mod peer;
 mod protocols;
 mod routes;
+mod targets;
 mod versions;
 
 use super::lab::{Lab, Running};
