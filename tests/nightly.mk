@@ -40,7 +40,7 @@ GROUP.failover := timing stories verdicts-seeds-0 verdicts-seeds-100 goodput-see
 GROUP.standby := standby-drain standby-gitops standby-loss standby-price databases
 GROUP.links := $(NETWORK_SEED_PARTS) crowd capacity liveness soak gateways old-kernel
 GROUP.control-plane := discovery-seeds-0 discovery-seeds-50 authorities kubernetes conformance flat scale cilium outage recovery production
-GROUP.mesh := transparency egress-seeds istio mesh-conformance sidecars applications access egress flagger integrations
+GROUP.mesh := transparency protocol-suites egress-seeds istio mesh-conformance sidecars applications access egress flagger integrations
 GROUP.node-mode := node-agent node-mode $(addprefix node-mode-,failures clusters servers conformance installation)
 GROUP.ingress := edge edge-conformance edge-scale
 GROUP.installation := installer platforms policies balancers own-dns rollouts walkthrough dist-test
@@ -112,6 +112,11 @@ properties: ## The property tests with 256 cases each, and the laws of access ru
 transparency: build release ## 2,000 generated scripts of clients and a server, with and without sidecars; dead hosts; needs root
 	TOMBOLO_SEEDS=0..2000 $(RELEASED) NAMESPACES=1 ONLY=transparency::client_and_server tests/run-part e2e
 	$(RELEASED) $(OWN_TESTS)
+
+.PHONY: protocol-suites
+protocol-suites: build ## h2spec and gRPC's interop tests: what passes directly must pass through gateways and sidecars
+	go -C tests/e2e/programs mod download
+	RUST_TEST_NOCAPTURE=1 NAMESPACES=1 $(OWN_TESTS) --test e2e
 
 .PHONY: egress-seeds
 egress-seeds: build ## 200 generated sets of ServiceEntries, rules and clients, with a sidecar and an egress gateway; needs root

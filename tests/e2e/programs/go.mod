@@ -41,4 +41,5 @@ require (
 tool (
 	github.com/summerwind/h2spec/cmd/h2spec
 	google.golang.org/grpc/interop/client
+	google.golang.org/grpc/interop/server
 )

@@ -1,4 +1,4 @@
-// Servers and clients for the end-to-end tests: gRPC, WebSocket, and a protocol in which the server speaks first.
+// Servers and clients for the end-to-end tests: gRPC, HTTP/2, WebSocket, and a protocol in which the server speaks first.
 package main
 
 import (
@@ -19,7 +19,7 @@ import (
 	testgrpc "google.golang.org/grpc/interop/grpc_testing"
 )
 
-const usage = "usage: peers websocket-server ADDRESS | websocket-client URL TEXT… | greeting-server ADDRESS | grpc-server ADDRESS"
+const usage = "usage: peers websocket-server ADDRESS | websocket-client URL TEXT… | greeting-server ADDRESS | grpc-server ADDRESS | http2-server ADDRESS"
 
 // No test lasts longer.
 const deadline = 10 * time.Minute
@@ -40,6 +40,8 @@ func main() {
 		err = greet(where)
 	case "grpc-server":
 		err = answerCalls(where)
+	case "http2-server":
+		err = answerHTTP2(where)
 	default:
 		err = errors.New(usage)
 	}
@@ -125,4 +127,16 @@ func answerCalls(where string) error {
 	server := grpc.NewServer()
 	testgrpc.RegisterTestServiceServer(server, interop.NewTestServer())
 	return server.Serve(listener)
+}
+
+// answerHTTP2 answers each request after its body, as h2spec expects. It speaks only HTTP/2, without TLS.
+func answerHTTP2(where string) error {
+	answer := func(response http.ResponseWriter, request *http.Request) {
+		if _, err := io.Copy(io.Discard, request.Body); err == nil {
+			fmt.Fprintln(response, "hello")
+		}
+	}
+	server := http.Server{Addr: where, Handler: http.HandlerFunc(answer), Protocols: new(http.Protocols)}
+	server.Protocols.SetUnencryptedHTTP2(true)
+	return server.ListenAndServe()
 }

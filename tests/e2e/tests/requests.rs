@@ -2,7 +2,7 @@
 
 mod grpc;
 pub(crate) mod manifests;
-mod peers;
+pub(crate) mod peers;
 
 use std::collections::BTreeSet;
 use std::fs;

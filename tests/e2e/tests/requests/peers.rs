@@ -19,31 +19,18 @@ const SILENT: &str = "127.11.1.22:8090";
 
 /// The Go programs, built once.
 #[derive(Debug)]
-pub(super) struct Programs {
-    peers: PathBuf,
-    pub(super) grpc_client: PathBuf,
-    pub(super) h2spec: PathBuf,
+pub(crate) struct Programs {
+    pub(crate) peers: PathBuf,
+    pub(crate) grpc_client: PathBuf,
+    pub(crate) h2spec: PathBuf,
 }
 
 impl Programs {
-    pub(super) fn get() -> Self {
-        let folder = repository().join("tests/e2e/programs");
-        let binary = |name, package: &str| {
-            let source = Source {
-                name,
-                folder: folder.clone(),
-                package: package.to_owned(),
-                linker_flags: "-s -w".to_owned(),
-                is_test: false,
-            };
-            source
-                .binary()
-                .unwrap_or_else(|error| panic!("{name}: {error:#}"))
-        };
+    pub(crate) fn get() -> Self {
         Self {
-            peers: binary("peers", "."),
-            grpc_client: binary("grpc-client", "google.golang.org/grpc/interop/client"),
-            h2spec: binary("h2spec", "github.com/summerwind/h2spec/cmd/h2spec"),
+            peers: program("peers", "."),
+            grpc_client: program("grpc-client", "google.golang.org/grpc/interop/client"),
+            h2spec: program("h2spec", "github.com/summerwind/h2spec/cmd/h2spec"),
         }
     }
 
@@ -54,6 +41,21 @@ impl Programs {
             .output()
             .expect("the client starts")
     }
+}
+
+/// Builds a `package` of the module `programs`, unless it is cached.
+pub(crate) fn program(name: &'static str, package: &str) -> PathBuf {
+    let source = Source {
+        name,
+        folder: repository().join("tests/e2e/programs"),
+        package: package.to_owned(),
+        linker_flags: "-s -w".to_owned(),
+        is_test: false,
+    };
+
+    source
+        .binary()
+        .unwrap_or_else(|error| panic!("{name}: {error:#}"))
 }
 
 /// The running servers. They end on drop.

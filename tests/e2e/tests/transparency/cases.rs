@@ -8,6 +8,7 @@ mod limits;
 mod peer;
 mod protocols;
 mod routes;
+mod suites;
 mod targets;
 mod versions;
 
