@@ -13,9 +13,10 @@ use h2::ext::Protocol;
 use http::header::HeaderName;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use percent_encoding::{AsciiSet, percent_encode};
 
 use self::body::Receiver;
-use super::h1::head::FIELDS_MAX;
+use super::h1::head::{FIELDS_MAX, HEAD_MAX, LARGE_REQUEST, MANY_REQUEST_FIELDS, Malformed};
 use super::message::{Headers, Length, RequestHead, ResponseHead};
 
 /// Names that most gRPC calls have. `http` does not know them, and would allocate each.
@@ -26,6 +27,9 @@ static GRPC_NAMES: [HeaderName; 5] = [
     HeaderName::from_static("grpc-encoding"),
     HeaderName::from_static("grpc-accept-encoding"),
 ];
+
+/// HTTP/1 passes these bytes in a target, but `http` refuses them in a path or in a query.
+const UNSENDABLE: &AsciiSet = &AsciiSet::EMPTY.add(b'"').add(b'<').add(b'>').add(b'`');
 
 pub(crate) fn of_h2(error: h2::Error) -> io::Error {
     match error.is_io() {
@@ -42,10 +46,15 @@ pub(crate) fn reset_code(error: &io::Error) -> Option<h2::Reason> {
     error.reason().filter(|_| error.is_reset() && error.is_remote())
 }
 
-/// Whether a head has more fields than HTTP/1 allows. HTTP/2 sends each cookie as a field of its own
-/// (RFC 9113 §8.2.3).
-pub(crate) fn has_too_many_fields(map: &HeaderMap) -> bool {
-    map.len() > FIELDS_MAX && map.len() - map.get_all(http::header::COOKIE).iter().count() > FIELDS_MAX
+/// The limit of HTTP/1 that a request exceeds. HTTP/2 sends each cookie as a field of its own (RFC 9113 §8.2.3).
+pub(crate) fn exceeded_limit(head: &RequestHead) -> Option<Malformed> {
+    let fields = head.headers.iter().filter(|(name, _)| *name != b"cookie");
+    if head.headers.len() > FIELDS_MAX && fields.count() > FIELDS_MAX {
+        return Some(MANY_REQUEST_FIELDS);
+    }
+
+    let sizes = head.headers.iter().map(|(name, value)| name.len() + value.len());
+    (head.path.len() + sizes.sum::<usize>() > HEAD_MAX).then_some(LARGE_REQUEST)
 }
 
 pub(crate) fn from_map(map: &HeaderMap) -> Headers {
@@ -121,7 +130,9 @@ pub(crate) fn request(head: &RequestHead) -> Option<Request<()>> {
     } else {
         Scheme::HTTP
     });
-    parts.path_and_query = PathAndQuery::from_maybe_shared(head.path.clone()).ok();
+    parts.path_and_query = PathAndQuery::from_maybe_shared(head.path.clone())
+        .or_else(|_| percent_encode(&head.path, UNSENDABLE).to_string().try_into())
+        .ok();
 
     let authority = match head.authority.is_empty() {
         true => Bytes::from_static(b"localhost"),

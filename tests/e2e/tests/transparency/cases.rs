@@ -5,9 +5,12 @@ mod channels;
 mod connections;
 mod dead_hosts;
 mod earlier;
+mod limits;
 mod peer;
 mod protocols;
 mod routes;
+mod suites;
+mod targets;
 mod versions;
 
 use super::lab::{Lab, Running};

@@ -92,6 +92,24 @@ fn ambiguous_requests_are_refused() {
 }
 
 #[test]
+fn a_head_beyond_a_limit_is_refused_also_if_it_arrives_at_once() {
+    let large = format!("a: {}\r\n", "b".repeat(HEAD_MAX));
+    let many = "a: b\r\n".repeat(FIELDS_MAX + 1);
+    let table = [
+        (large, LARGE_REQUEST, LARGE_RESPONSE),
+        (many, MANY_REQUEST_FIELDS, MANY_RESPONSE_FIELDS),
+    ];
+    for (fields, of_request, of_response) in table {
+        let refused = request(&format!("GET / HTTP/1.0\r\n{fields}\r\n")).err();
+        assert_eq!(refused, Some(of_request));
+
+        let mut input = BytesMut::from(format!("HTTP/1.1 200 OK\r\n{fields}\r\n").as_bytes());
+        let refused = take_response(&mut input, &mut Search::default(), b"GET").err();
+        assert_eq!(refused, Some(of_response));
+    }
+}
+
+#[test]
 fn http_1_0_keeps_the_connection_only_when_asked() {
     let (_, connection) = request("GET / HTTP/1.0\r\n\r\n").unwrap();
     assert_eq!((connection.keeps_alive, connection.is_old), (false, true));
@@ -146,6 +164,36 @@ fn an_upgrade_is_passed_on_unless_it_is_to_http_2() {
     };
     assert_eq!(ask("websocket").as_deref(), Some(&b"websocket"[..]));
     assert_eq!(ask("h2c"), None);
+}
+
+#[test]
+fn an_upgrade_hides_no_other_option_of_the_connection() {
+    let table = [
+        ("HTTP/1.1\r\nHost: x", 200, "Upgrade"),
+        ("HTTP/1.1\r\nHost: x\r\nConnection: close", 200, "Upgrade, close"),
+        ("HTTP/1.0", 200, "Upgrade, close"),
+        ("HTTP/1.0\r\nConnection: keep-alive", 200, "Upgrade, keep-alive"),
+        ("HTTP/1.1\r\nHost: x\r\nConnection: close", 101, "Upgrade"),
+    ];
+    for (client, status, options) in table {
+        let (_, connection) = request(&format!("GET / {client}\r\n\r\n")).unwrap();
+        let mut head = ResponseHead::new(status, 0);
+        head.upgrade = Some("h2".into());
+
+        let mut out = BytesMut::new();
+        write_response(&head, connection, &mut out);
+
+        let end = format!("\r\nConnection: {options}\r\nUpgrade: h2\r\n\r\n");
+        assert!(out.ends_with(end.as_bytes()), "{client:?}: {out:?}");
+    }
+}
+
+#[test]
+fn a_request_for_an_upgrade_still_accepts_trailers() {
+    let text =
+        "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, TE\r\nUpgrade: TLS/1.2\r\nTE: trailers\r\n\r\n";
+
+    assert_eq!(written(&request(text).unwrap().0), text);
 }
 
 proptest! {
