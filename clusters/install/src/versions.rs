@@ -1,10 +1,10 @@
-//! Rules for upgrades. Roles that are up to five minor releases apart are compatible, so an upgrade may skip
-//! four minor releases. The brokers are upgraded first.
+//! Rules for upgrades. Roles that are up to six minor releases apart are compatible, so an upgrade may skip
+//! five minor releases. The brokers are upgraded first.
 
 use std::fmt;
 
 /// Maximum difference in minor releases between compatible roles.
-const MINOR_RELEASES_APART_MAX: u64 = 5;
+const MINOR_RELEASES_APART_MAX: u64 = 6;
 /// Tags with a larger first number are dates, for example `2026.12.18`.
 const FIRST_YEAR: u64 = 1000;
 
@@ -99,7 +99,7 @@ pub fn check_upgrade(from: Release, to: Release) -> Result<(), String> {
             ..from
         };
         return Err(format!(
-            "version {from} is installed and this is tombolo {to}; an upgrade can skip at most four minor releases. Upgrade everything to {next} first"
+            "version {from} is installed and this is tombolo {to}; an upgrade can skip at most five minor releases. Upgrade everything to {next} first"
         ));
     }
     Ok(())
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upgrades_span_at_most_five_minor_releases() {
+    fn upgrades_span_at_most_six_minor_releases() {
         let table = [
             ("0.1.0", "0.1.0", None),
             ("0.1.0", "0.1.3", None),
@@ -118,7 +118,8 @@ mod tests {
             ("0.1.0", "0.4.0", None),
             ("0.1.0", "0.5.0", None),
             ("0.1.0", "0.6.0", None),
-            ("0.1.0", "0.7.0", Some("Upgrade everything to 0.6.0 first")),
+            ("0.1.0", "0.7.0", None),
+            ("0.1.0", "0.8.0", Some("Upgrade everything to 0.7.0 first")),
             ("0.2.0", "0.1.9", Some("downgrades are not supported")),
             ("0.2.1", "0.2.0", Some("downgrades are not supported")),
             ("0.9.0", "1.0.0", Some("first")),
@@ -134,7 +135,7 @@ mod tests {
 
     #[test]
     fn this_build_upgrades_from_every_release() {
-        for release in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
+        for release in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
             check_upgrade_from(release).expect(release);
         }
     }

@@ -39,7 +39,7 @@ pub(crate) async fn run(target: &Target, args: Upgrade) -> Result<ExitCode> {
         tombolo_install::VERSION
     ));
     eprint_line(
-        "  1. the brokers, one after the other; clusters may be up to five minor releases behind them (`tombolo status` lists the brokers)",
+        "  1. the brokers, one after the other; clusters may be up to six minor releases behind them (`tombolo status` lists the brokers)",
     );
     eprint_line(
         "  2. this cluster: CRDs, permissions, configuration, then the pods; each new pod is ready before an old one stops",
