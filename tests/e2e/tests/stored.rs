@@ -5,7 +5,8 @@
 //! recording. The first release has a grant for `shop/invoices`. The second has had a drill with HTTP faults, and has
 //! fetched the keys of an issuer for that service. The third has a second operator, a weight, and a chain from a CA. The
 //! fourth has had a drill of the kind `service-down`, and a drain that closed connections. The fifth has ingress gateways, a drain that
-//! judged moved calls, and addresses for the names of pods.
+//! judged moved calls, and addresses for the names of pods. The sixth has a drain by the rules for public calls, and an outage of
+//! `shop/checkout` in a cluster that had eight pods.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -14,7 +15,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tombolo_test_support::{Clusterset, lookup, within};
 
-use crate::client::{listener, wait_for};
+use crate::client::{LIMIT, listener, wait_for};
 use crate::{AKS, EKS, GKE};
 
 /// Commit and time of the recording, seconds since the Unix epoch.
@@ -23,6 +24,7 @@ const RELEASE_WITH_MESH: (&str, u64) = ("51573a5", 1_798_307_027);
 const RELEASE_WITH_EDGE: (&str, u64) = ("f6a05472", 1_798_583_897);
 const RELEASE_WITH_CLOSING_DRAINS: (&str, u64) = ("0db1b19a", 1_798_789_118);
 const RELEASE_WITH_POD_NAMES: (&str, u64) = ("ac700b3a", 1_798_920_887);
+const RELEASE_WITH_OUTAGES: (&str, u64) = ("6a2995ec", 1_799_101_309);
 
 /// The addresses of the imports in `aks-westeurope` when the data was stored.
 const ADDRESSES: [(&str, &str); 3] = [
@@ -95,6 +97,7 @@ fn a_drain_of_an_earlier_release_stays_and_can_be_ended() {
     for ((release, time), cluster, row) in [
         (RELEASE_WITH_CLOSING_DRAINS, AKS, 0),
         (RELEASE_WITH_POD_NAMES, GKE, 2),
+        (RELEASE_WITH_OUTAGES, GKE, 2),
     ] {
         let mut clusterset = Clusterset::stored_by(release, time);
         clusterset.up();
@@ -126,6 +129,24 @@ fn a_pod_keeps_the_address_that_an_earlier_release_has_given_to_its_name() {
 
 #[test]
 #[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
+fn an_outage_that_an_earlier_release_has_seen_ends_with_a_gradual_failback() {
+    let (release, time) = RELEASE_WITH_OUTAGES;
+    let mut clusterset = Clusterset::stored_by(release, time);
+    clusterset.up();
+
+    // The demo has two pods. Only `snapshot.bin` knows that there were more.
+    within(LIMIT, "the failback is gradual", || {
+        let explained = clusterset.tombolo(&["explain", "shop/checkout", "--from", AKS]);
+        let mut lines = explained.stdout.lines();
+
+        let is_gradual =
+            lines.any(|line| line.contains(EKS) && line.contains("has returned with fewer pods"));
+        is_gradual.then_some(()).ok_or(explained)
+    });
+}
+
+#[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
 fn a_backup_of_an_earlier_release_can_be_restored() {
     for (release, time) in [
         RELEASE,
@@ -133,6 +154,7 @@ fn a_backup_of_an_earlier_release_can_be_restored() {
         RELEASE_WITH_EDGE,
         RELEASE_WITH_CLOSING_DRAINS,
         RELEASE_WITH_POD_NAMES,
+        RELEASE_WITH_OUTAGES,
     ] {
         restore(&Clusterset::stored_by(release, time));
     }

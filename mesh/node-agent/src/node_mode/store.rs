@@ -173,8 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_release_0_5_can_be_read() {
-        let stored = include_str!("../../../../tests/e2e/stored/ac700b3a-record.json");
+    fn the_records_of_earlier_releases_can_be_read() {
+        check_record(include_str!("../../../../tests/e2e/stored/ac700b3a-record.json"));
+        check_record(include_str!("../../../../tests/e2e/stored/6a2995ec-record.json"));
+    }
+
+    fn check_record(stored: &str) {
         let folder = tempfile::tempdir().expect("a folder");
         fs::write(folder.path().join("record.json"), stored).expect("written");
 

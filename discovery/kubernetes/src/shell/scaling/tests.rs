@@ -71,3 +71,13 @@ fn the_floors_of_release_0_5_can_be_read() {
     }
     assert_eq!(json!(records), expected);
 }
+
+#[test]
+fn the_floors_of_release_0_6_can_be_read() {
+    let path = tombolo_test_support::repository().join("tests/e2e/stored/6a2995ec-floors.json");
+    let stored = std::fs::read_to_string(path).unwrap();
+
+    let records: crate::scaling::Records = serde_json::from_str(&stored).unwrap();
+
+    assert_eq!(json!(records), stored.parse::<serde_json::Value>().unwrap());
+}
