@@ -14,6 +14,8 @@ RELEASE := $(TARGET)/release
 DIST := $(TARGET)/dist-build/dist
 # The binary that the tests start: for CI the one that they are built with anyway, for `make nightly` that of users.
 export TOMBOLO_BIN ?= $(TARGET)/debug/tombolo
+# Go downloads a newer toolchain for the modules that need one, as it downloads their dependencies.
+export GOTOOLCHAIN := auto
 # No test may act on the user's own clusterset.
 unexport TOMBOLO_BROKER TOMBOLO_DATA_DIR TOMBOLO_IDENTITY TOMBOLO_TOKEN KUBECONFIG
 RELEASED := TOMBOLO_BIN=$(RELEASE)/tombolo

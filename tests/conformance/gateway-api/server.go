@@ -10,8 +10,8 @@ import (
 	"os"
 	"strings"
 
-	"sigs.k8s.io/gateway-api/conformance/echo-basic/grpc"
-	"sigs.k8s.io/gateway-api/conformance/echo-basic/tcpserver"
+	"sigs.k8s.io/gateway-api-conformance-images/echo-basic/grpc"
+	"sigs.k8s.io/gateway-api-conformance-images/echo-basic/tcpserver"
 )
 
 // ports are the arguments of the suite's Deployments.

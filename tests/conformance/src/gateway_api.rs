@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use tombolo_bed::{Cluster, coredns_image, program_image};
+use tombolo_bed::{Cluster, program_image};
 use tombolo_test_support::go::{Source, module};
 
 use crate::verdict::{ExpectedFailure, TestResult, Verdict};
@@ -17,7 +17,7 @@ use crate::verdict::{ExpectedFailure, TestResult, Verdict};
 pub enum Part {
     /// The tests for meshes.
     Meshes,
-    /// The 129 tests of the five profiles for Gateways, and two that belong to none.
+    /// The tests of the five profiles for Gateways, and those that belong to no profile.
     Gateways,
     /// The core of the profile GATEWAY-HTTP. The suite skips the other tests.
     HttpCore,
@@ -27,9 +27,9 @@ impl Part {
     /// A run with fewer tests is incomplete.
     const fn tests(self) -> usize {
         match self {
-            Self::Meshes => 22,
-            Self::Gateways => 131,
-            Self::HttpCore => 36,
+            Self::Meshes => 23,
+            Self::Gateways => 147,
+            Self::HttpCore => 40,
         }
     }
 
@@ -55,12 +55,23 @@ impl Part {
 }
 
 /// The backends of the tests for Gateways. All tags get the program of the suite's version.
-const BASIC_IMAGE: &str = "registry.k8s.io/gateway-api/echo-basic";
-const BASIC_TAGS: [&str; 3] = ["v1.5.1", "v1.6.0-dev.2", "v1.6.0-dev.3"];
-const DNS_IMAGE: &str = "registry.k8s.io/coredns/coredns:v1.12.2";
+const BASIC_IMAGE: &str = "registry.k8s.io/gateway-api/conformance/echo-basic";
+const BASIC_TAGS: [&str; 2] = ["v0.1.0", "v0.2.0"];
 
-/// The image in the suite's manifests. Its tag is that of the suite.
-const ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/echo-advanced:v1.5.1";
+/// The image in the suite's manifests for meshes.
+const ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/conformance/echo-advanced:v0.1.0";
+
+/// The tests for Gateways whose optional features the edge refuses.
+const UNSUPPORTED: [ExpectedFailure; 2] = [
+    ExpectedFailure {
+        description: "BackendTLSPolicyTLSRouteTerminate",
+        reason: "the edge applies a BackendTLSPolicy only to HTTP",
+    },
+    ExpectedFailure {
+        description: "HTTPRouteBackendURLRewrite",
+        reason: "the filters of a backend can only change headers",
+    },
+];
 
 /// Number of lines of the output that explain why the suite did not start.
 const LAST_LINES: usize = 20;
@@ -104,14 +115,15 @@ impl GatewayApiSuite {
         self.define(cluster, "experimental")?;
         let echo = source(
             "echo-basic",
-            "sigs.k8s.io/gateway-api/conformance/echo-basic",
+            "sigs.k8s.io/gateway-api-conformance-images/echo-basic",
             false,
         )
         .binary()?;
         for tag in BASIC_TAGS {
             cluster.load_image(&program_image(&format!("{BASIC_IMAGE}:{tag}"), &echo, &[])?)?;
         }
-        cluster.load_image(&coredns_image(DNS_IMAGE)?)
+
+        Ok(())
     }
 
     fn define(&self, cluster: &Cluster, channel: &str) -> Result<()> {
@@ -155,7 +167,7 @@ impl GatewayApiSuite {
                 folder,
             )?,
             part,
-            &[],
+            &UNSUPPORTED,
         ))
     }
 

@@ -44,7 +44,10 @@ pub fn base_archives() -> Result<Vec<PathBuf>> {
         };
         write(archive, tools.iter().chain([&pause]))
     })?;
-    Ok(vec![base, coredns_image(COREDNS_IMAGE)?])
+    Ok(vec![
+        base,
+        program_image(COREDNS_IMAGE, &Program::CoreDns.path()?, &[])?,
+    ])
 }
 
 /// Creates an archive with an image that contains only `program`, a static binary from the cache. Its path names its content. The
@@ -68,14 +71,6 @@ pub fn program_image(name: &str, program: &Path, arguments: &[&str]) -> Result<P
         };
         write(archive, [&image])
     })
-}
-
-/// Creates an archive with the CoreDNS of the clusters under another name.
-///
-/// # Errors
-/// If it cannot be built.
-pub fn coredns_image(name: &str) -> Result<PathBuf> {
-    program_image(name, &Program::CoreDns.path()?, &[])
 }
 
 /// Creates an archive with [`TOMBOLO_IMAGE`] and [`TOMBOLO_NEXT_IMAGE`], which run `binary`.

@@ -25,8 +25,8 @@ pub use binaries::{Program, Version};
 pub use cluster::Cluster;
 pub use control_plane::{Component, ControlPlane, Options};
 pub use images::{
-    TOMBOLO_IMAGE, TOMBOLO_NEXT_IMAGE, TOOLS_IMAGES, base_archives, coredns_image, debian_image,
-    program_image, tombolo_image, tools_image,
+    TOMBOLO_IMAGE, TOMBOLO_NEXT_IMAGE, TOOLS_IMAGES, base_archives, debian_image, program_image,
+    tombolo_image, tools_image,
 };
 pub use installation::Installation;
 pub use node::{Node, NodeComponent};

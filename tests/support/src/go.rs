@@ -36,7 +36,7 @@ const UNOPTIMISED: [&str; 11] = [
 /// # Errors
 /// If Go is not installed, or the module cannot be downloaded.
 pub fn module(folder: &Path, path: &str) -> Result<PathBuf> {
-    let mut download = Command::new("go");
+    let mut download = go();
     download
         .current_dir(folder)
         .args(["mod", "download", "-json", path]);
@@ -104,7 +104,7 @@ impl Source {
         // `go vet` would analyse every dependency.
         let test = ["test", "-c", "-vet=off"];
         let kind: &[&str] = if self.is_test { &test } else { &["build"] };
-        let output = Command::new("go")
+        let output = go()
             .current_dir(&self.folder)
             .env("CGO_ENABLED", "0")
             // The compiler collects garbage only when it has this much memory.
@@ -130,7 +130,7 @@ impl Source {
 
     /// The cache key, from all inputs of the build.
     fn key(&self) -> Result<String> {
-        let version = Command::new("go")
+        let version = go()
             .args(["env", "GOVERSION", "GOOS", "GOARCH"])
             .current_dir(&self.folder)
             .output()
@@ -152,6 +152,13 @@ impl Source {
         }
         Ok(digest_of(parts.iter().map(Vec::as_slice)))
     }
+}
+
+/// The command `go`. It downloads a newer toolchain for a module that needs one.
+fn go() -> Command {
+    let mut go = Command::new("go");
+    go.env("GOTOOLCHAIN", "auto");
+    go
 }
 
 /// The last flag that matches a package counts. The linker removes the debug information in any case.

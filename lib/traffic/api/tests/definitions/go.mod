@@ -1,8 +1,8 @@
 module tombolo.test/definitions
 
-go 1.26.4
+go 1.27.0
 
 require (
 	istio.io/api v1.32.2
-	sigs.k8s.io/gateway-api v1.6.3
+	sigs.k8s.io/gateway-api v1.7.1
 )
