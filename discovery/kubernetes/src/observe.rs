@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice as ApiSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::DynamicObject;
-use serde_json::json;
-use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
+use serde_json::{Value, json};
+use tombolo_clusterset::{Namespace, ServiceKey, ServiceName, ServicePort};
 use tombolo_discovery::manifest::api::{self, NO_LINE};
 pub(crate) use tombolo_discovery::manifest::api::{family, port_number, protocol};
 use tombolo_discovery::manifest::{ExportManifest, PolicyManifest, ServiceManifest, SliceManifest};
@@ -112,6 +112,27 @@ pub fn service(service: &Service) -> Result<ServiceManifest, InvalidObject> {
         external_ips: external_ips(service),
         ..manifest
     })
+}
+
+/// The valid ports in the `spec` of a Service or a ServiceImport.
+#[must_use]
+pub fn ports(spec: &Value) -> Vec<ServicePort> {
+    let read = |port: &Value| {
+        let text = |field: &str| port[field].as_str().unwrap_or_default().to_owned();
+        Some(ServicePort {
+            name: text("name"),
+            protocol: protocol(port["protocol"].as_str())?,
+            port: port["port"].as_u64()?.try_into().ok()?,
+            app_protocol: text("appProtocol"),
+        })
+    };
+
+    spec["ports"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(read)
+        .collect()
 }
 
 /// The `externalIPs`, and the addresses of the load balancer. With `ipMode: Proxy`, connections really pass the load balancer, which

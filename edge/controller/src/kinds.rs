@@ -69,7 +69,7 @@ pub(crate) const IMPORT: &Kind = &Kind {
         "multicluster.x-k8s.io",
         "ServiceImport",
         "serviceimports",
-        Extent::Metadata,
+        Extent::Whole,
     )
 };
 pub(crate) const ACCOUNT: &Kind = &kind("", "ServiceAccount", "serviceaccounts", Extent::Own);

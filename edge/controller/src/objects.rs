@@ -6,11 +6,13 @@ use std::sync::{Arc, OnceLock};
 
 use imbl::OrdMap;
 use serde_json::{Value, json};
+use tombolo_clusterset::ServicePort;
 use tombolo_edge_rules::review::Fault;
 use tombolo_edge_rules::{Document, Name};
 use tombolo_kubernetes::api::well_known::EDGE_MANAGER;
+use tombolo_kubernetes::observe;
 
-use crate::kinds::{ACCOUNT, CLASS, CONFIG_MAP, Kind, SECRET};
+use crate::kinds::{ACCOUNT, CLASS, CONFIG_MAP, IMPORT, Kind, SECRET};
 
 /// The label that marks the objects of the controller.
 pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -41,6 +43,9 @@ pub(crate) struct Object {
     pub(crate) document: Option<Document>,
     /// `parentRefs` of a route; `type` and `clusterIPs` of a Service.
     pub(crate) spec: Value,
+    /// The ports of a Service or a ServiceImport.
+    pub(crate) ports: Vec<ServicePort>,
+    /// Null for a ServiceImport, whose status can list hundreds of clusters.
     pub(crate) status: Value,
     /// What the status of a route was found to say. Comparing this costs far less than writing the status again.
     pub(crate) stated: OnceLock<Vec<ParentStatus>>,
@@ -104,7 +109,7 @@ impl fmt::Display for Id {
 
 impl Object {
     pub(crate) fn read(kind: &'static Kind, mut value: Value) -> (Id, Self) {
-        let status = value.get_mut("status").map(Value::take).unwrap_or_default();
+        let status = value.get_mut("status").map(Value::take);
         let metadata = &value["metadata"];
         let spec = &value["spec"];
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -123,7 +128,8 @@ impl Object {
                 .map(|owner| (text(&owner["name"]), text(&owner["uid"]))),
             document: None,
             spec: json!(kept.collect::<BTreeMap<_, _>>()),
-            status,
+            ports: observe::ports(spec),
+            status: status.filter(|_| kind != IMPORT).unwrap_or_default(),
             stated: OnceLock::new(),
         };
         if !kind.is_fetched() {

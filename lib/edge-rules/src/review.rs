@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::model::endpoint::Protocol as Transport;
+use tombolo_traffic::backend_port::BackendPort;
 use tombolo_traffic::model::BackendKind;
 
 use crate::document::{Document, Name};
@@ -80,6 +81,8 @@ pub struct RouteReview {
     pub unresolved: Option<Fault>,
     /// The backends that it may use. They need not exist.
     pub backends: Vec<(BackendKind, ServiceKey)>,
+    /// The ports that it names in these backends. They need not exist either.
+    pub ports: Vec<BackendPort>,
 }
 
 /// The review of a BackendTLSPolicy.

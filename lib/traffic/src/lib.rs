@@ -13,6 +13,7 @@
 )]
 
 pub mod access;
+pub mod backend_port;
 pub mod budget;
 pub mod callers;
 mod claims;

@@ -7,7 +7,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName, shortened_list};
 use tombolo_traffic::Kind;
+use tombolo_traffic::backend_port::BackendPort;
 use tombolo_traffic_api::{Defect, Finding};
+use tombolo_traffic_tools::backend_ports;
 use tombolo_traffic_tools::review::parent_path;
 
 /// Names Tombolo in the status of routes.
@@ -41,6 +43,7 @@ pub struct PolicyState {
     generation: i64,
     parents: Vec<Reference>,
     backends: Vec<Reference>,
+    backend_ports: Vec<BackendPort>,
     /// The services in `targetRefs`.
     targets: Vec<ServiceKey>,
     /// The names of the Gateways there.
@@ -72,6 +75,8 @@ pub struct Review<'a> {
     pub missing_gateway: Option<&'a str>,
     /// A route in `targetRefs` that does not exist.
     pub missing_route: Option<&'a (Kind, String)>,
+    /// A sentence about a port that a backend does not have.
+    pub missing_port: Option<&'a str>,
     /// None if the policy protects no pods.
     pub enforcement: Option<&'a Enforcement>,
 }
@@ -114,11 +119,14 @@ impl PolicyState {
             all.map(|written| Reference::read(written, namespace)).collect()
         };
         let targets = list(spec, "targetRefs");
+        let backend_ports =
+            Namespace::parse(namespace).map(|namespace| backend_ports::at_sidecars(kind, &namespace, spec));
         Some(Self {
             resource_version: metadata.resource_version.clone().unwrap_or_default(),
             generation: metadata.generation.unwrap_or_default(),
             parents: references(list(spec, "parentRefs")),
             backends: references(backends),
+            backend_ports: backend_ports.unwrap_or_default(),
             targets: targets
                 .iter()
                 .filter_map(|target| read_target(target, namespace))
@@ -139,6 +147,12 @@ impl PolicyState {
         let mut all = self.parents.iter().chain(&self.backends);
         self.targets.contains(service)
             || all.any(|reference| reference.target.as_ref().is_some_and(|(key, _)| key == service))
+    }
+
+    /// The ports that it names in its backends and mirrors.
+    #[must_use]
+    pub fn backend_ports(&self) -> &[BackendPort] {
+        &self.backend_ports
     }
 
     /// The Gateways that it targets. They are in its own namespace.
@@ -281,6 +295,10 @@ impl PolicyState {
                 }
                 Some(_) => {}
             }
+        }
+
+        if let Some(missing) = review.missing_port {
+            return (false, "BackendNotFound", missing.to_owned());
         }
 
         match review.findings.iter().find(|finding| is_about_backend(finding)) {
@@ -451,6 +469,7 @@ mod tests {
         findings: &[],
         missing_gateway: None,
         missing_route: None,
+        missing_port: None,
         enforcement: None,
     };
 
@@ -529,6 +548,7 @@ mod tests {
             findings: &[],
             missing_gateway: None,
             missing_route: None,
+            missing_port: None,
             enforcement: None,
         };
         let named =
@@ -617,6 +637,7 @@ mod tests {
             findings: &[],
             missing_gateway: None,
             missing_route: None,
+            missing_port: None,
             enforcement: None,
         };
         let second = next(&route(&web, &web, &status), review, 2).unwrap();
@@ -676,6 +697,7 @@ mod tests {
             findings: &[],
             missing_gateway: None,
             missing_route: None,
+            missing_port: None,
             enforcement: None,
         };
         let next = |state: &PolicyState| state.next_status(Kind::TrafficPolicy, refused, |_, _, _| true, now);

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use tombolo_clusterset::mesh::confirmation::Confirmation;
 use tombolo_clusterset::{ServiceKey, ServicePort};
+use tombolo_traffic::backend_port::KnownPorts;
 use tombolo_traffic::{Kind, ObjectName};
 use tombolo_traffic_api::{Finding, Object};
 
@@ -48,6 +49,9 @@ impl Reconciler {
         if enforcement.is_some() && !self.cache.confirmations.is_known() {
             return None;
         }
+        let mut ports = state.backend_ports().iter();
+        let missing_port = ports.find_map(|port| port.missing(self.known_ports(&port.service)));
+
         let mut gateways = state.gateways().iter().map(String::as_str);
         let review = Review {
             missing_gateway: gateways.find(|gateway| self.cache.lacks_edge(&name.namespace, gateway)),
@@ -55,6 +59,7 @@ impl Reconciler {
                 .routes()
                 .iter()
                 .find(|route| self.cache.lacks_route(&name.namespace, route)),
+            missing_port: missing_port.as_deref(),
             problem,
             warnings: &warnings,
             findings: self.findings.by_policy.get(name).map_or(&[], Vec::as_slice),
@@ -111,6 +116,15 @@ impl Reconciler {
             port.is_none_or(|port| known.port == port) && name.is_none_or(|name| known.name == name)
         };
         all.any(|ports| (port, name) == (None, None) || ports.iter().any(is_meant))
+    }
+
+    fn known_ports(&self, service: &ServiceKey) -> KnownPorts<'_> {
+        let import = self.view.as_ref().and_then(|view| view.imports.get(service));
+
+        KnownPorts {
+            service: self.cache.service_ports(service).map_or(&[], Vec::as_slice),
+            import: import.map_or(&[], |state| &state.import.spec.ports),
+        }
     }
 
     /// The policies to review together, if they have changed since the last review. Reviewing takes long, so it must not run in the

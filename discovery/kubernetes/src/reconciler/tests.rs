@@ -221,12 +221,16 @@ impl Test {
 
     /// A user applies a TrafficPolicy of the namespace `shop`.
     fn apply_policy(&mut self, name: &str, spec: &serde_json::Value) {
+        self.apply_object(Kind::TrafficPolicy, name, spec);
+    }
+
+    /// The same for a policy of any kind.
+    fn apply_object(&mut self, kind: Kind, name: &str, spec: &serde_json::Value) {
         self.version += 1;
         let object = json!({
             "metadata": {"name": name, "namespace": "shop", "uid": name, "resourceVersion": self.version.to_string()},
             "spec": spec,
         });
-        let kind = Kind::TrafficPolicy;
         let id = ObjectName {
             kind,
             namespace: Namespace::parse("shop").unwrap(),
@@ -236,6 +240,30 @@ impl Test {
         let event = Event::Apply(serde_json::from_value(object).unwrap());
         self.reconciler
             .observe(Observation::Policy(kind, Box::new(event)), self.begin);
+    }
+
+    /// A user applies a Service of the namespace `shop` with one port.
+    fn apply_service(&mut self, name: &str, port: u16) {
+        self.version += 1;
+        let object = json!({
+            "metadata": {"name": name, "namespace": "shop", "uid": name, "resourceVersion": self.version.to_string()},
+            "spec": {"ports": [{"port": port}]},
+        });
+
+        let event = Event::Apply(serde_json::from_value(object).unwrap());
+        self.reconciler
+            .observe(Observation::Service(Box::new(event)), self.begin);
+    }
+
+    /// Status, reason and message of `ResolvedRefs` in the only route, after all writes.
+    fn resolved_refs(&mut self) -> String {
+        self.run_until_idle(0);
+
+        let route = self.policies.values().next().unwrap();
+        let condition = &route["status"]["parents"][0]["conditions"][1];
+        ["status", "reason", "message"]
+            .map(|field| condition[field].as_str().unwrap())
+            .join(" ")
     }
 
     /// Reviews all policies, as the shell does.
@@ -675,4 +703,41 @@ fn status_of_a_policy_names_problems_and_conflicts() {
     test.run_until_idle(0);
     let conflict = "Conflicted: has no effect on calls to shop/web, because TrafficPolicy/shop/a counts instead; move its settings into that object";
     assert_eq!(test.policy_statuses(), ["Accepted: ", problem, conflict]);
+}
+
+#[test]
+fn a_route_is_not_resolved_while_a_backend_lacks_its_port() {
+    let parent = json!({"group": "", "kind": "Service", "name": "web"});
+    let rule = |backend: serde_json::Value| json!({"backendRefs": [backend]});
+    let import = |port: u16| json!({"group": "multicluster.x-k8s.io", "kind": "ServiceImport", "name": "web", "port": port});
+    let mirror = json!({
+        "backendRefs": [import(80)],
+        "filters": [{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "cart", "port": 9999}}}],
+    });
+
+    let resolved = "True ResolvedRefs ";
+    let of_service = "False BackendNotFound the Service shop/cart has no port 9999 (it has 81)";
+    let of_import = "False BackendNotFound the ServiceImport shop/web has no port 9999 (it has 80)";
+    // A rule, and its condition before and after the Service `cart` gets the port 9999.
+    let table = [
+        (rule(json!({"name": "cart", "port": 9999})), of_service, resolved),
+        (mirror, of_service, resolved),
+        (rule(import(9999)), of_import, of_import),
+        (rule(json!({"name": "web", "port": 9999})), of_import, of_import),
+        (rule(import(80)), resolved, resolved),
+    ];
+
+    for kind in [Kind::HttpRoute, Kind::GrpcRoute] {
+        for (rule, before, after) in &table {
+            let mut test = Test::idle();
+            test.install_mesh();
+            test.apply_service("cart", 81);
+
+            test.apply_object(kind, "route", &json!({"parentRefs": [parent], "rules": [rule]}));
+            assert_eq!(test.resolved_refs(), *before, "{kind:?} {rule}");
+
+            test.apply_service("cart", 9999);
+            assert_eq!(test.resolved_refs(), *after, "{kind:?} {rule}");
+        }
+    }
 }

@@ -267,6 +267,61 @@ fn a_route_keeps_the_entries_of_other_controllers_and_loses_its_own_with_its_par
 }
 
 #[test]
+fn a_backend_without_its_port_is_not_resolved() {
+    let service = "{backendRefs: [{name: web, port: PORT}]}";
+    let import =
+        "{backendRefs: [{group: multicluster.x-k8s.io, kind: ServiceImport, name: web, port: PORT}]}";
+    let mirror = "{backendRefs: [{name: web, port: 80}], \
+                  filters: [{type: RequestMirror, requestMirror: {backendRef: {name: web, port: PORT}}}]}";
+
+    let of_service = |port| format!("the Service shop/web has no port {port} (it has 80, 53/UDP)");
+    let of_import = "the ServiceImport shop/web has no port 80 (it has 81)".to_owned();
+    let table = [
+        ("HTTPRoute", service, "80", "81", of_service("81")),
+        ("HTTPRoute", mirror, "80", "81", of_service("81")),
+        ("HTTPRoute", import, "81", "80", of_import),
+        ("GRPCRoute", service, "80", "81", of_service("81")),
+        ("TLSRoute", service, "80", "81", of_service("81")),
+        ("TCPRoute", service, "80", "53", of_service("53")),
+        ("UDPRoute", service, "53", "80", of_service("80/UDP")),
+    ];
+
+    let mut cluster = Cluster::new();
+    cluster.gateway("");
+    cluster.put(
+        SERVICE,
+        "shop/web",
+        "{spec: {ports: [{port: 80}, {port: 53, protocol: UDP}]}}",
+    );
+    cluster.put(
+        kinds::IMPORT,
+        "shop/web",
+        "{spec: {ports: [{port: 81, protocol: TCP}]}}",
+    );
+
+    for (kind, rule, right, wrong, message) in table {
+        let kind = ROUTES.into_iter().find(|route| route.name == kind).unwrap();
+        let mut resolved = |port| {
+            let rule = rule.replace("PORT", port);
+            let route = format!("{{spec: {{parentRefs: [{{name: door}}], rules: [{rule}]}}}}");
+            cluster.put(kind, "shop/route", &route);
+            cluster.settle();
+
+            cluster.get(kind, "shop/route").unwrap()["status"]["parents"][0]["conditions"][1].clone()
+        };
+
+        assert_eq!(resolved(right)["status"], "True", "{kind:?} {rule}");
+
+        let condition = resolved(wrong);
+        assert_eq!(
+            [&condition["status"], &condition["reason"], &condition["message"]],
+            ["False", "BackendNotFound", &message],
+            "{kind:?} {rule}"
+        );
+    }
+}
+
+#[test]
 fn a_plan_after_a_change_equals_a_first_plan() {
     let mut cluster = Cluster::new();
     cluster.gateway("");

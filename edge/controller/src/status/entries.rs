@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use tombolo_edge_rules::review::{Fault, PolicyReview, RouteReview};
 use tombolo_edge_rules::{CONTROLLER, Document, GATEWAY_API};
+use tombolo_traffic::backend_port::{BackendPort, KnownPorts};
 use tombolo_traffic::model::BackendKind;
 
 use super::conditions::{ACCEPTED, Condition, RESOLVED, Stamp, items};
@@ -49,22 +50,41 @@ pub(super) fn of_policy(policy: &Object, reviews: &[(&Document, &PolicyReview)],
     json!({ "ancestors": ancestors })
 }
 
-/// The first backend of a route that does not exist.
+/// The first backend of a route that does not exist, or lacks its port.
 pub(crate) fn missing(review: &RouteReview, objects: &Objects) -> Option<Fault> {
+    let lacks_port = || review.ports.iter().find_map(|port| missing_port(port, objects));
+    let text = missing_backend(review, objects).or_else(lacks_port)?;
+
+    Some(Fault::new("BackendNotFound", text))
+}
+
+fn missing_backend(review: &RouteReview, objects: &Objects) -> Option<String> {
     review.backends.iter().find_map(|(kind, service)| {
         let kind = if *kind == BackendKind::Import {
             IMPORT
         } else {
             SERVICE
         };
-        let text = match objects.get(kind, service.namespace.as_str(), service.name.as_str()) {
-            None => format!("there is no {} {service}", kind.name),
-            Some(found) if found.spec["type"] == "ExternalName" => {
-                format!("{service} is an ExternalName, which the edge does not call")
-            }
-            Some(_) => return None,
-        };
-        Some(Fault::new("BackendNotFound", text))
+        match objects.get(kind, service.namespace.as_str(), service.name.as_str()) {
+            None => Some(format!("there is no {} {service}", kind.name)),
+            Some(found) if found.spec["type"] == "ExternalName" => Some(format!(
+                "{service} is an ExternalName, which the edge does not call"
+            )),
+            Some(_) => None,
+        }
+    })
+}
+
+fn missing_port(port: &BackendPort, objects: &Objects) -> Option<String> {
+    let service = &port.service;
+    let ports_of = |kind| {
+        let found = objects.get(kind, service.namespace.as_str(), service.name.as_str());
+        found.map_or(&[][..], |object| &object.ports)
+    };
+
+    port.missing(KnownPorts {
+        service: ports_of(SERVICE),
+        import: ports_of(IMPORT),
     })
 }
 

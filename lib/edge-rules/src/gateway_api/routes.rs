@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::Value;
+use tombolo_traffic::backend_port::BackendPort;
 use tombolo_traffic::model::{Action, Backend, BackendKind};
 use tombolo_traffic::request::RequestMatch;
 use tombolo_traffic::routes::RouteTable;
@@ -205,6 +206,7 @@ impl Attachment {
             refusal: None,
             unresolved: None,
             backends: Vec::new(),
+            ports: Vec::new(),
         };
         let table = usable_rules(route, &mut review, context, references);
         let mut all_places = BTreeSet::new();
@@ -379,12 +381,18 @@ fn usable_rules(
             .map(|one| (&one.backend, check_mirror(&one.backend)));
         for (backend, checked) in backends.chain(mirrors) {
             match checked {
-                Ok(()) => review.backends.push((backend.kind, backend.service.clone())),
+                Ok(()) => {
+                    review.backends.push((backend.kind, backend.service.clone()));
+                    review
+                        .ports
+                        .extend(BackendPort::at_gateway(document.kind, backend));
+                }
                 Err(fault) => drop(review.unresolved.get_or_insert(fault)),
             }
         }
     }
     review.backends.dedup();
+    review.ports.dedup();
     if review.unresolved.is_none() {
         return Arc::clone(&route.table);
     }

@@ -9,6 +9,7 @@
     )
 )]
 
+pub mod backend_ports;
 pub mod canary;
 pub mod convert;
 pub mod proposal;
