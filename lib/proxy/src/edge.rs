@@ -19,6 +19,7 @@ mod stall;
 mod steps;
 mod tls;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -34,7 +35,6 @@ use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_daemon::connection_limit::{ConnectionLimit, source_of};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_edge_rules::{Gateway, Listener, Protocol, Settings, is_trusted, requested_host};
-use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::{Backend, BackendKind};
 use tombolo_traffic::telemetry::Telemetry;
 use tombolo_traffic_api::Object;
@@ -54,7 +54,7 @@ use crate::flow::{self, Client, Limit, Permit};
 use crate::http::{self, Public};
 use crate::listen::Listeners;
 use crate::outbound::Outbound;
-use crate::outbound::routing::edge_port;
+use crate::outbound::routing::{availability, edge_port};
 use crate::policies::PolicySet;
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, JudgedCall, PublicCalls};
 use crate::upstream::backends::Side;
@@ -471,12 +471,12 @@ impl Edge {
             let id = edge_port(snapshot, backend, served.gateway.is_of_istio(), listener.port);
             upstream.port(view, &PortId { protocol, ..id })
         };
-        let state = |backend: &Backend| {
-            find(backend).map_or(Availability::Missing, |port| port.availability(backend))
-        };
+        let missing = Cell::new(None);
+        let state = |backend: &Backend| availability(backend, find(backend), &missing);
         let name = connection.server_name.as_deref().unwrap_or_default();
         let backend = listener.backend(name, state, &mut upstream.process.rng());
-        let backend = backend.ok_or_else(|| NoRoute::NoBackend(connection.gateway.service.to_string()))?;
+        let no_backend = || NoRoute::NoBackend(connection.gateway.service.to_string());
+        let backend = backend.ok_or_else(|| missing.take().unwrap_or_else(no_backend))?;
         let port = find(backend)?;
 
         // The client's bytes must not arrive in plain text where a policy wants TLS.

@@ -1,9 +1,11 @@
 //! Routes connections without HTTP by the `tcp` and `tls` rules of VirtualServices.
 
+use std::cell::Cell;
+
 use tombolo_traffic::connection::Verdict;
-use tombolo_traffic::decide::Availability;
 use tombolo_traffic::model::Backend;
 
+use super::routing::availability;
 use super::{Destination, Outbound};
 use crate::callee::{Callee, PortId};
 use crate::telemetry::FlowRecord;
@@ -43,15 +45,18 @@ impl Outbound {
     ) -> Result<Option<Box<Route>>, NoRoute> {
         let called = self.upstream.port(view, id)?;
         let find = |backend: &Backend| self.upstream.port(view, &port_of(view, backend, id));
-        let state = |backend: &Backend| {
-            find(backend).map_or(Availability::Missing, |port| port.availability(backend))
-        };
+        let missing = Cell::new(None);
+        let state = |backend: &Backend| availability(backend, find(backend), &missing);
         let verdict = called
             .connections
             .decide(server_name, state, &mut self.upstream.process.rng());
         let backend = match verdict {
             Verdict::Passed => return Ok(None),
-            Verdict::NoBackend => return Err(NoRoute::NoBackend(id.service.to_string())),
+            Verdict::NoBackend => {
+                return Err(missing
+                    .take()
+                    .unwrap_or_else(|| NoRoute::NoBackend(id.service.to_string())));
+            }
             Verdict::Forward(backend) => backend,
         };
         let port = find(backend)?;

@@ -313,7 +313,13 @@ impl<'r> Router<'r> {
                 let text = format!("no rule for {} matches this request", id.service);
                 return Err(answer::error(head, 404, &text).into());
             }
-            Verdict::NoBackend => return Err(answer_without_backend(rule.as_deref(), head, rng, of_rule)),
+            Verdict::NoBackend => {
+                let meant = rule
+                    .as_deref()
+                    .and_then(|rule| meant_backend(rule, &decision.verdict, state));
+                let text = why_no_backend(meant, &find);
+                return Err(answer_without_backend(rule.as_deref(), head, &text, rng, of_rule));
+            }
         };
 
         let port = match last.take() {
@@ -384,6 +390,21 @@ pub(crate) fn edge_port(snapshot: &Snapshot, backend: &Backend, is_of_istio: boo
     )
 }
 
+/// Whether `backend` can take a connection. `port` is the result of its lookup. `missing` gets the error, which names the port.
+pub(crate) fn availability(
+    backend: &Backend,
+    port: Result<Arc<Port>, NoRoute>,
+    missing: &Cell<Option<NoRoute>>,
+) -> Availability {
+    match port {
+        Ok(port) => port.availability(backend),
+        Err(error) => {
+            missing.set(Some(error));
+            Availability::Missing
+        }
+    }
+}
+
 /// The version that a backend of the edge gets. Browsers speak HTTP/2 to the edge, but most applications do
 /// not.
 pub(crate) fn edge_version(target: &Target<'_>, head: &RequestHead, client: Version) -> Version {
@@ -405,10 +426,23 @@ fn unavailable(head: &RequestHead, error: &NoRoute) -> Box<LocalResponse> {
     answer::error(head, 503, &error.to_string()).into()
 }
 
+/// Says why a request has no backend. `meant` is the backend that is missing.
+fn why_no_backend(meant: Option<&Backend>, find: impl Fn(&Backend) -> Result<Arc<Port>, NoRoute>) -> String {
+    let usable = meant.filter(|backend| backend.kind != BackendKind::Unknown);
+
+    match usable.map(find) {
+        Some(Err(NoRoute::Unknown(port))) => {
+            format!("the rule for this request names the service port {port}, which does not exist")
+        }
+        _ => "the rule for this request has no backend that exists".to_owned(),
+    }
+}
+
 /// The answer if no backend of `rule` exists. `of_rule` adds the headers of the rule.
 fn answer_without_backend(
     rule: Option<&Rule>,
     head: &RequestHead,
+    text: &str,
     rng: &mut impl rand::Rng,
     of_rule: impl FnOnce(LocalResponse) -> Box<LocalResponse>,
 ) -> Box<LocalResponse> {
@@ -416,11 +450,7 @@ fn answer_without_backend(
         return of_rule(answer);
     }
 
-    let mut answer = of_rule(answer::error(
-        head,
-        500,
-        "the rule for this request has no backend that exists",
-    ));
+    let mut answer = of_rule(answer::error(head, 500, text));
     if let Some(cors) = rule.and_then(|rule| rule.cors.as_ref())
         && let Some(origin) = cors.allowed_origin(head)
     {
