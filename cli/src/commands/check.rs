@@ -1,5 +1,6 @@
 //! `tombolo check`: checks configuration, manifests, certificates, clocks and connectivity of clusters.
 
+mod backends;
 mod gateways;
 mod identity;
 mod istio;
@@ -79,12 +80,12 @@ pub(crate) async fn run(target: &Target, config: Option<PathBuf>) -> Result<Exit
     for site in &sites {
         addresses(site, &mut findings);
         if let Some(directory) = site.agent.directory() {
-            manifests::check(
-                &site.site.cluster,
-                &directory.manifests,
-                site.edge.is_some(),
-                &mut findings,
-            );
+            let folder = &directory.manifests;
+            if let Some(read) =
+                manifests::check(&site.site.cluster, folder, site.edge.is_some(), &mut findings)
+            {
+                backends::check(folder, &read, &backends::imports(site).await, &mut findings);
+            }
         }
         identity::check(site, &mut findings);
         reach::roles(site, &mut findings).await;
@@ -111,6 +112,12 @@ fn findings_of_files(files: &[PathBuf]) -> Result<Findings> {
     }
     for read in read_together(files)? {
         manifests::check_documents(&read.folder, &read.manifests, &mut findings);
+        backends::check(
+            &read.folder,
+            &read.manifests,
+            &backends::Imports::new(),
+            &mut findings,
+        );
     }
     Ok(findings)
 }

@@ -4,6 +4,7 @@
 //! demo's addresses, so `make e2e` runs each in its own network namespace.
 
 mod access;
+mod backend_ports;
 mod broken_files;
 mod brokers;
 mod ca;

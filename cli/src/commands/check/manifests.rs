@@ -18,7 +18,13 @@ use tombolo_traffic_tools::canary::{self, Route};
 
 use super::{Findings, policies};
 
-pub(super) fn check(cluster: &ClusterId, folder: &Path, has_edge: bool, findings: &mut Findings) {
+/// Returns the manifests. None if the folder cannot be read.
+pub(super) fn check(
+    cluster: &ClusterId,
+    folder: &Path,
+    has_edge: bool,
+    findings: &mut Findings,
+) -> Option<Manifests> {
     findings.record_check(format!("manifests of {cluster}"));
     match read_once(folder) {
         Ok(mut manifests) => {
@@ -26,12 +32,16 @@ pub(super) fn check(cluster: &ClusterId, folder: &Path, has_edge: bool, findings
                 manifests.leave_to_edge();
             }
             check_documents(folder, &manifests, findings);
+            Some(manifests)
         }
-        Err(error) => findings.problem(
-            folder.display().to_string(),
-            format!("cannot be read ({error})"),
-            "correct agent.manifests, or create the folder",
-        ),
+        Err(error) => {
+            findings.problem(
+                folder.display().to_string(),
+                format!("cannot be read ({error})"),
+                "correct agent.manifests, or create the folder",
+            );
+            None
+        }
     }
 }
 
@@ -92,7 +102,7 @@ pub(super) fn check_documents(folder: &Path, manifests: &Manifests, findings: &m
 }
 
 /// The place of a finding that concerns several documents.
-fn described(folder: &Path) -> String {
+pub(super) fn described(folder: &Path) -> String {
     match folder.as_os_str().is_empty() {
         true => "the files".to_owned(),
         false => folder.display().to_string(),

@@ -7,9 +7,12 @@ use tombolo_clusterset::mesh::calls::CallCount;
 use tombolo_clusterset::{Namespace, shortened_list};
 use tombolo_install::meshed::{Installation, MeshedPod, State};
 use tombolo_install::shell::capture::cilium;
-use tombolo_install::shell::meshed::{explain_all, review_access, review_canaries, review_status};
+use tombolo_install::shell::meshed::{
+    explain_all, review_access, review_canaries, review_destinations, review_status,
+};
 use tombolo_install::shell::node_agent;
 use tombolo_install::shell::owners::Owners;
+use tombolo_traffic_tools::backend_ports;
 
 use super::{Findings, gateways};
 use crate::operator::counting::ClusterAccess;
@@ -40,12 +43,14 @@ pub(super) async fn check(
     let (mistakes, access_gaps) = review_access(cluster, &scope).await?;
     let (complaints, status_gaps) = review_status(cluster, &scope).await?;
     let (bypasses, canary_gaps) = review_canaries(cluster, &scope).await?;
+    let (wrong_ports, port_gaps) = review_destinations(cluster, &scope).await?;
     let gaps = listed
         .gaps
         .into_iter()
         .chain(access_gaps)
         .chain(status_gaps)
-        .chain(canary_gaps);
+        .chain(canary_gaps)
+        .chain(port_gaps);
     findings.missing_permissions(context, gaps.collect::<BTreeSet<String>>());
     for complaint in complaints {
         let about = format!("{} in {context}", complaint.policy);
@@ -72,6 +77,9 @@ pub(super) async fn check(
             bypass.text(),
             bypass.advice(),
         );
+    }
+    for (route, missing) in wrong_ports {
+        findings.warning(format!("{route} in {context}"), missing, backend_ports::ADVICE);
     }
     let blocked = explained.iter().flat_map(|one| {
         let problems = one.warnings.iter().map(|text| (&one.pod, true, text.as_str()));

@@ -12,14 +12,17 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Resource;
 use kube::api::{Api, ListParams};
 use kube::core::{ApiResource, DynamicObject};
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::mesh::MESH_LABEL;
-use tombolo_clusterset::{EndpointSlice as Slice, Namespace, ServiceKey};
-use tombolo_kubernetes::api::ServiceExport;
+use tombolo_clusterset::{EndpointSlice as Slice, Namespace, ServiceKey, ServicePort};
+use tombolo_kubernetes::api::{ServiceExport, ServiceImport};
 use tombolo_kubernetes::cache::policies::resource;
 use tombolo_kubernetes::observe;
+use tombolo_traffic::backend_port::KnownPorts;
 use tombolo_traffic::{Kind, ObjectName};
 use tombolo_traffic_api::Object;
+use tombolo_traffic_tools::backend_ports;
 use tombolo_traffic_tools::canary::{self, Bypass, Route};
 
 use super::cluster::Cluster;
@@ -215,6 +218,49 @@ pub async fn review_canaries(
     Ok((canary::bypasses(&routes.unwrap_or_default()), reader.gaps))
 }
 
+/// Finds the VirtualServices whose destinations lack their port, each with a sentence about that port. Other routes have a condition for
+/// this. The second value is what the caller may not read.
+///
+/// # Errors
+/// If VirtualServices, Services or their imports cannot be read.
+pub async fn review_destinations(
+    cluster: &Cluster,
+    scope: &Scope,
+) -> Result<(Vec<(ObjectName, String)>, Vec<String>), Error> {
+    const UNCHECKED: &str = "the ports in VirtualServices are not checked";
+    let mut reader = Reader {
+        cluster,
+        scope,
+        gaps: Vec::new(),
+    };
+    if reader.istio_kinds().await? != Some(true) {
+        return Ok((Vec::new(), reader.gaps));
+    }
+
+    let read = |kind, route: DynamicObject| {
+        let name = name_of(kind, &route)?;
+        let ports = backend_ports::at_sidecars(kind, &name.namespace, &route.data["spec"]);
+        Some((name, ports))
+    };
+    let routes = reader
+        .objects(&[Kind::VirtualService], BTreeSet::new(), UNCHECKED, read)
+        .await?;
+
+    let ports = reader.service_ports().await;
+    let ports = reader.allowed(ports, "list the Services and their imports", UNCHECKED)?;
+    let ports = ports.unwrap_or_default();
+
+    let mut wrong = Vec::new();
+    for (route, named) in routes.unwrap_or_default() {
+        let missing = named
+            .iter()
+            .filter_map(|port| port.missing(ports.of(&port.service)));
+        wrong.extend(missing.map(|text| (route.clone(), text)));
+    }
+
+    Ok((wrong, reader.gaps))
+}
+
 /// Finds the container ports that exported headless Services omit. The second value is what the caller may not read.
 ///
 /// # Errors
@@ -316,6 +362,22 @@ pub async fn explain_pod(
     Ok((explained, reader.gaps))
 }
 
+/// The ports of the Services and ServiceImports in a scope.
+#[derive(Default)]
+struct ServicePorts {
+    services: BTreeMap<ServiceKey, Vec<ServicePort>>,
+    imports: BTreeMap<ServiceKey, Vec<ServicePort>>,
+}
+
+impl ServicePorts {
+    fn of(&self, service: &ServiceKey) -> KnownPorts<'_> {
+        KnownPorts {
+            service: self.services.get(service).map_or(&[], Vec::as_slice),
+            import: self.imports.get(service).map_or(&[], Vec::as_slice),
+        }
+    }
+}
+
 /// Reads what the caller is allowed to read.
 struct Reader<'a> {
     cluster: &'a Cluster,
@@ -360,6 +422,28 @@ impl Reader<'_> {
             pods: mesh.list(pods, &refused),
             installation: mesh.installation,
             gaps: self.gaps,
+        })
+    }
+
+    async fn service_ports(&self) -> Result<ServicePorts, kube::Error> {
+        let of_service = |service: Service| {
+            let service = observe::service(&service).ok()?;
+            Some((service.key, service.ports))
+        };
+        let services = list::all(&self.api(), ListParams::default(), of_service).await?;
+
+        let of_import = |import: ServiceImport| {
+            let key = observe::key("ServiceImport", &import.metadata).ok()?;
+            Some((key, observe::ports(&json!(import.spec))))
+        };
+        let imports = match list::all(&self.api(), ListParams::default(), of_import).await {
+            Err(error) if is_absent(&error) => Vec::new(),
+            imports => imports?,
+        };
+
+        Ok(ServicePorts {
+            services: services.into_iter().collect(),
+            imports: imports.into_iter().collect(),
         })
     }
 
