@@ -26,11 +26,11 @@ EARLIER_MESH := $(CACHE)/earlier-51573a5/tombolo
 EARLIER_TUNNELS := $(CACHE)/earlier-f6a05472/tombolo
 # The last release whose stand-in Services belong to addresses, and not to pods.
 EARLIER_STAND_INS := $(CACHE)/earlier-0db1b19a/tombolo
-# The last release whose requests on a kept connection wait for its reset.
-EARLIER_RESETS := $(CACHE)/earlier-ac700b3a/tombolo
+# The last release whose gateways read no requests.
+EARLIER_BYTES := $(CACHE)/earlier-ac700b3a/tombolo
 # The release before this version.
 PREVIOUS := $(CACHE)/earlier-6a2995ec/tombolo
-RELEASES := $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(EARLIER_RESETS) $(PREVIOUS)
+RELEASES := $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(EARLIER_BYTES) $(PREVIOUS)
 FUZZ_SECONDS ?= 3
 NETWORK_SEED_PARTS := $(addprefix network-seeds-,0 20 40 60 80)
 
@@ -312,8 +312,8 @@ cilium: control-planes ## Cilium's own service logic keeps the gateway when an e
 	$(OWN_TESTS)
 
 .PHONY: upgrades
-upgrades: programs release $(EARLIER_MESH) $(EARLIER_STAND_INS) $(EARLIER_RESETS) $(PREVIOUS) ## Upgrades of real clusters under traffic; needs root
-	for earlier in $(EARLIER_MESH) $(EARLIER_STAND_INS) $(EARLIER_RESETS) $(PREVIOUS); do \
+upgrades: programs release $(EARLIER_MESH) $(EARLIER_STAND_INS) $(EARLIER_BYTES) $(PREVIOUS) ## Upgrades of real clusters under traffic; needs root
+	for earlier in $(EARLIER_MESH) $(EARLIER_STAND_INS) $(EARLIER_BYTES) $(PREVIOUS); do \
 	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) $(OWN_TESTS); \
 	done
 
@@ -357,8 +357,8 @@ earlier: build release $(RELEASES) ## Clusters of this version and of each relea
 	$(call with_earlier,$(RELEASES),aks-westeurope)
 	$(call with_earlier,$(EARLIER) $(PREVIOUS),gke-us-central1)
 	$(call with_earlier,$(EARLIER_MESH) $(EARLIER_TUNNELS),gke-us-central1,--failover-ms 2000)
-	$(call with_earlier,$(EARLIER_STAND_INS) $(EARLIER_RESETS),gke-us-central1,--failover-ms 6000 --failed 6)
-	for earlier in $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(EARLIER_RESETS) $(PREVIOUS); do \
+	$(call with_earlier,$(EARLIER_STAND_INS) $(EARLIER_BYTES),gke-us-central1,--failover-ms 6000 --failed 6)
+	for earlier in $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(EARLIER_BYTES) $(PREVIOUS); do \
 	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) ONLY=earlier_sidecars_and_new_ones $(OWN_TESTS); \
 	done
 	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) $(RELEASED) $(OWN_TESTS)

@@ -84,9 +84,10 @@ pub fn again(policy: Option<&Retry>, facts: Facts, outcome: TryEnd) -> Option<Re
         return None;
     }
 
+    let forbids_retries = policy.is_some_and(|policy| policy.attempts == 0);
     match outcome {
         TryEnd::NotProcessed if facts.tries <= UNPROCESSED_MAX => Some(RetryReason::Unprocessed),
-        TryEnd::LostReused if facts.may_repeat => Some(RetryReason::Repeat),
+        TryEnd::LostReused if facts.may_repeat && !forbids_retries => Some(RetryReason::Repeat),
         _ => {
             let policy = policy.filter(|policy| facts.tries <= policy.attempts)?;
             wants(&policy.on, facts, outcome).then_some(RetryReason::Wanted)
@@ -172,6 +173,26 @@ mod tests {
                 "{outcome:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_policy_without_attempts_turns_the_repeat_off() {
+        let none = Retry {
+            attempts: 0,
+            ..policy()
+        };
+        let read = Facts {
+            is_idempotent: true,
+            may_repeat: true,
+            is_complete: true,
+            tries: 1,
+        };
+
+        assert_eq!(again(Some(&none), read, TryEnd::LostReused), None);
+        assert_eq!(
+            again(Some(&none), read, TryEnd::NotProcessed),
+            Some(RetryReason::Unprocessed)
+        );
     }
 
     #[test]

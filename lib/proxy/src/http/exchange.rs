@@ -2,10 +2,13 @@
 
 mod attempt;
 mod connection;
+mod dial;
 mod failure;
 mod fault;
 mod feedback;
+mod lease;
 mod progress;
+mod retries;
 mod upload;
 
 use std::future::pending;
@@ -14,20 +17,17 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tombolo_clusterset::balance::choice::Purpose;
 use tombolo_observability::call::Cause;
-use tombolo_traffic::model::{Retry, ServicePolicy};
-use tombolo_traffic::retry::{self, Facts, RetryReason, TryEnd};
 
 use self::attempt::Try;
-use self::connection::Visited;
 use self::failure::{Event, Failure, TryError, UNPROCESSED_HEADER};
+use self::retries::{Retries, Tries};
 use super::answer::{self, LocalResponse};
 use super::boxed;
 use super::downstream::{Role, Session};
 use super::replay::{ReadCount, Replay};
 use super::reply::Reply;
-use super::target::Target;
+use super::target::{Target, limit};
 use crate::codec::body::Body;
 use crate::codec::message::RequestHead;
 use crate::codec::{Version, translate};
@@ -35,7 +35,6 @@ use crate::telemetry::Record;
 use crate::upstream::Placement;
 use crate::upstream::connection::Http1;
 use crate::upstream::counts::RequestPermit;
-use crate::upstream::port::Port;
 
 /// A client that still wants its answer ends its side so soon after its request. It allows for one lost packet.
 const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(400);
@@ -219,28 +218,22 @@ impl Exchange<'_> {
         // The streams of gRPC are often silent.
         replay.must_move = session.downstream.public().is_some() && !self.head.is_grpc();
 
-        let deadline = target.timeouts().request.filter(|limit| !limit.is_zero());
+        let deadline = limit(target.timeouts().request);
         let deadline = deadline.map(|limit| session.upstream.process.now() + limit);
         let mut retries = Retries {
             session,
-            port: &target.port,
-            policy: target.retry(),
-            budget: target.policy(),
+            target,
             running,
             is_idempotent: self.head.is_idempotent(),
             // The sidecar of a server passes the end of its connection on. Otherwise both sidecars would repeat.
             may_repeat: self.head.is_read()
                 && (!session.downstream.is_inbound() || matches!(self.reply, Reply::Kept(_))),
             read,
-            tries: 0,
-            visited: Visited::new(),
-            last_reason: None,
-            processed: None,
+            tries: Tries::default(),
         };
         target.port.counts.retries.request();
 
         let outcome = loop {
-            retries.tries += 1;
             record.tries += 1;
 
             let attempt = Try::begin(session, target, deadline);
@@ -250,15 +243,12 @@ impl Exchange<'_> {
                 ended => break ended,
             };
 
-            let next = failure
-                .again
-                .and_then(|again| Some((again, retries.pause(again, deadline)?)));
-            let Some((again, pause)) = next else {
+            let Some(pause) = retries.pause(&failure, deadline) else {
                 break Err(retries.final_failure(failure).into());
             };
 
             record.try_failed(&failure.reason);
-            retries.on_failed(failure, again);
+            retries.on_failed(failure);
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
@@ -309,87 +299,8 @@ pub(crate) async fn connect_ahead(
     target: &Target,
     head: &RequestHead,
 ) -> Result<(), String> {
-    let found = connection::find(session, target, head, &mut Visited::new(), Purpose::First).await;
+    let found = connection::find(session, target, head, &mut Tries::default()).await;
     found.map(drop).map_err(|failure| failure.reason)
-}
-
-/// Decides about further tries of one request.
-pub(super) struct Retries<'r> {
-    session: &'r Session,
-    port: &'r Port,
-    policy: Option<&'r Retry>,
-    budget: &'r ServicePolicy,
-    running: &'r RequestPermit<'r>,
-    is_idempotent: bool,
-    /// Whether the request is a read that this process may repeat.
-    may_repeat: bool,
-    read: &'r ReadCount,
-    tries: u32,
-    /// Endpoints that were tried.
-    visited: Visited,
-    /// Why the present try is made. None for the first one.
-    last_reason: Option<RetryReason>,
-    /// The last try that a server may have processed.
-    processed: Option<Box<Failure>>,
-}
-
-impl Retries<'_> {
-    fn purpose(&self) -> Purpose {
-        let is_repeat = self
-            .processed
-            .as_ref()
-            .is_some_and(|earlier| earlier.again == Some(RetryReason::Repeat));
-
-        match self.last_reason {
-            None => Purpose::First,
-            Some(RetryReason::Wanted) if self.policy.is_some_and(|policy| self.tries > policy.attempts) => {
-                Purpose::LastRetry
-            }
-            Some(RetryReason::Wanted) => Purpose::Retry,
-            Some(_) if is_repeat => Purpose::Repeat,
-            Some(_) => Purpose::Resend,
-        }
-    }
-
-    fn on_failed(&mut self, failure: Failure, again: RetryReason) {
-        self.last_reason = Some(again);
-        if !failure.is_unprocessed() {
-            self.processed = Some(Box::new(failure));
-        }
-    }
-
-    /// What the client learns. It must not take the request for unprocessed if an earlier try may have run.
-    fn final_failure(&mut self, last: Failure) -> Failure {
-        let earlier = self.processed.take().filter(|earlier| {
-            let tells_unprocessed = last.event.is_some() || earlier.again == Some(RetryReason::Repeat);
-            last.is_unprocessed() && tells_unprocessed
-        });
-        earlier.map_or(last, |earlier| *earlier)
-    }
-
-    /// Whether to send the request again after `outcome`.
-    fn again(&self, outcome: TryEnd) -> Option<RetryReason> {
-        let facts = Facts {
-            is_idempotent: self.is_idempotent,
-            may_repeat: self.may_repeat && self.processed.is_none(),
-            is_complete: self.read.is_kept(),
-            tries: self.tries,
-        };
-        let again = retry::again(self.policy, facts, outcome)?;
-        let now = self.session.upstream.process.now();
-        let is_allowed = again != RetryReason::Wanted
-            || (!self.running.has_ended() && self.port.counts.retries.retry(&self.budget.budget, now));
-        is_allowed.then_some(again)
-    }
-
-    /// The pause before the next try. None if it would reach the `deadline`.
-    fn pause(&self, reason: RetryReason, deadline: Option<Instant>) -> Option<Duration> {
-        let process = &self.session.upstream.process;
-        let pause = retry::pause(self.policy, reason, self.tries, &mut process.rng());
-        let is_in_time = deadline.is_none_or(|deadline| process.now() + pause < deadline);
-
-        is_in_time.then_some(pause)
-    }
 }
 
 /// Resolves when the client has reset its connection or cancelled its request.

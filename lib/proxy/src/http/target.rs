@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rand::Rng;
@@ -103,8 +104,12 @@ impl Target {
         self.backend.as_ref()?.subset.as_ref()
     }
 
+    pub(crate) fn subset_name(&self) -> Option<&str> {
+        self.backend.as_ref()?.subset.as_deref()
+    }
+
     pub(crate) fn policy(&self) -> &Arc<ServicePolicy> {
-        self.port.policy(self.subset().map(AsRef::as_ref))
+        self.port.policy(self.subset_name())
     }
 
     pub(crate) fn timeouts(&self) -> Timeouts {
@@ -166,6 +171,11 @@ impl Target {
             },
         }
     }
+}
+
+/// A time limit. Zero switches it off.
+pub(super) fn limit(limit: Option<Duration>) -> Option<Duration> {
+    limit.filter(|limit| !limit.is_zero())
 }
 
 fn new_cookie(session: &Session, head: &RequestHead, balancing: &Balancing) -> Option<NewCookie> {

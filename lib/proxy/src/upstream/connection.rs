@@ -103,9 +103,7 @@ impl Http2 {
         let Self { sender, terms, .. } = self;
         terms.spend();
 
-        let request = convert::request(head);
-        let request = request
-            .ok_or_else(|| SendError::Invalid(io::Error::other("the request has no form in HTTP/2")))?;
+        let request = convert::request(head).ok_or(SendError::Unsendable)?;
 
         poll_fn(|cx| sender.poll_ready(cx))
             .await
@@ -166,6 +164,9 @@ pub(crate) enum SendError {
     /// The response is not valid HTTP, or exceeds a limit.
     #[error("the response is not valid: {0}")]
     Invalid(#[source] io::Error),
+    /// The request has a part that HTTP/2 cannot express.
+    #[error("the request has no form in HTTP/2")]
+    Unsendable,
     /// The backend has reset the HTTP/2 stream.
     #[error("the backend reset the request: {0}")]
     Reset(Reason),
@@ -177,7 +178,9 @@ impl SendError {
         match self {
             Self::NotProcessed(_) => TryEnd::NotProcessed,
             Self::Lost(_) if is_reused => TryEnd::LostReused,
-            Self::Lost(_) | Self::CutOff(_) | Self::Invalid(_) | Self::Reset(_) => TryEnd::Lost,
+            Self::Lost(_) | Self::CutOff(_) | Self::Invalid(_) | Self::Unsendable | Self::Reset(_) => {
+                TryEnd::Lost
+            }
         }
     }
 

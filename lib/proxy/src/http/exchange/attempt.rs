@@ -13,18 +13,20 @@ use tombolo_clusterset::operations::open_call::Closure;
 use tombolo_daemon::seam::clock::at;
 use tombolo_traffic::retry::TryEnd;
 
-use super::connection::{self, Lease};
+use super::connection;
 use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
+use super::lease::Lease;
 use super::progress::Progress;
+use super::retries::Retries;
 use super::upload::Upload;
-use super::{Exchange, NextStep, Retries, earlier, fault, gone_before_connection};
+use super::{Exchange, NextStep, earlier, fault, gone_before_connection};
 use crate::codec::body::{CopyError, Sink, copy_encoded};
 use crate::codec::message::{Length, RequestHead, ResponseHead};
 use crate::codec::{Version, translate};
 use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::replay::Replay;
-use crate::http::target::Target;
+use crate::http::target::{Target, limit};
 use crate::telemetry::Record;
 use crate::upstream::Placement;
 use crate::upstream::connection::{Connection, SendError};
@@ -54,7 +56,7 @@ enum Transfer {
 
 impl<'t> Try<'t> {
     pub(super) fn begin(session: &'t Session, target: &'t Target, deadline: Option<Instant>) -> Self {
-        let each_try = target.timeouts().each_try.filter(|limit| !limit.is_zero());
+        let each_try = limit(target.timeouts().each_try);
         Self {
             session,
             target,
@@ -86,13 +88,11 @@ impl<'t> Try<'t> {
             return Err(TryError::Client(error));
         }
 
-        let purpose = retries.purpose();
-
         // Boxed, because most requests do not wait.
         let gone = async { Box::pin(gone_before_connection(&mut exchange.body, &mut exchange.reply)).await };
         let mut lease = tokio::select! {
             biased;
-            found = connection::find(self.session, self.target, &exchange.head, &mut retries.visited, purpose) => found?,
+            found = connection::find(self.session, self.target, &exchange.head, &mut retries.tries) => found?,
             error = gone => return Err(TryError::Client(error)),
             () = at(self.until.map(Into::into)) => return Err(self.timed_out(retries)),
         };

@@ -99,7 +99,7 @@ impl Failure {
             SendError::Reset(code) => Some(Event::Reset(*code)),
             SendError::NotProcessed(_) => Some(Event::Unprocessed),
             SendError::Invalid(_) => Some(Event::Invalid),
-            SendError::CutOff(_) => None,
+            SendError::CutOff(_) | SendError::Unsendable => None,
         };
         Self {
             event,

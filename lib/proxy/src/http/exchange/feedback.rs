@@ -40,7 +40,7 @@ impl<'f> Feedback<'f> {
             endpoint.pool.signs.on_request(now);
         }
 
-        let endpoints = target.port.endpoints(target.subset().map(AsRef::as_ref));
+        let endpoints = target.port.endpoints(target.subset_name());
         let failover = endpoints.and_then(Endpoints::failover);
 
         Self {
@@ -114,7 +114,7 @@ impl<'f> Feedback<'f> {
         let wait = self.head_after.unwrap_or(now.saturating_duration_since(began));
         self.endpoint.load.observe(CallResult { end, wait }, now);
 
-        let ejection = &self.target.port.ejection(self.target.subset().map(AsRef::as_ref));
+        let ejection = &self.target.port.ejection(self.target.subset_name());
         if ejection.enabled
             && !self.session.downstream.is_inbound()
             && (end.is_failure() || upstream.health.has_failures())
