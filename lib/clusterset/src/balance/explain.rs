@@ -128,8 +128,6 @@ pub struct ClusterExplanation {
     pub loss_policy: LossPolicy,
     /// The verdict that follows from lease, link and loss policy.
     pub verdict: Verdict,
-    /// Whether a drill makes it unavailable.
-    pub hidden_by_drill: bool,
     /// Its accepted share and weight, and its cost if the service prefers the cheapest cluster.
     pub steering: Steering,
     /// The progress of its gradual failback, if one runs.
@@ -303,7 +301,6 @@ fn explain_clusters(
             returned_percent: import.history.returning.get(id).copied(),
             usually_ready: import.history.usually_ready.filter(|_| id == &snapshot.cluster),
             ramp: import.history.ramps.get(id).copied(),
-            hidden_by_drill: signals.hidden.contains(id),
         })
         .collect()
 }

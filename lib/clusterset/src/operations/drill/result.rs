@@ -55,12 +55,6 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Whether the request was in flight at time `us`.
-    #[must_use]
-    pub fn in_flight_at(&self, us: u64) -> bool {
-        self.started_us < us && self.ended_us >= us
-    }
-
     fn failed(&self) -> bool {
         matches!(self.outcome, SampleResult::Failed { .. })
     }
