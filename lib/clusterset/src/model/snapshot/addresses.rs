@@ -32,19 +32,13 @@ pub fn known_addresses(
     for import in snapshot.imports.values() {
         // Only the details say which cluster the pod must prove.
         for (place, ..) in snapshot.protected_remote_pods(import) {
-            found.entry(place.ip()).or_insert_with(|| KnownAddress {
-                namespace: import.key.namespace.clone(),
-                has_sidecar: false,
-            });
+            add(&mut found, import, place.ip(), false);
         }
     }
     for service in snapshot.services.values() {
         // Several Services and a node can share such an address. Only the details say which ports have a sidecar.
         for &address in &service.external_ips {
-            found.entry(address).or_insert_with(|| KnownAddress {
-                namespace: service.key.namespace.clone(),
-                has_sidecar: false,
-            });
+            add(&mut found, service, address, false);
         }
     }
     for service in snapshot.services.values().chain(snapshot.imports.values()) {
@@ -55,10 +49,7 @@ pub fn known_addresses(
             .any(|cluster| has_named_pods(&service.spec, &cluster.slices))
         {
             for address in snapshot.direct_endpoints(service) {
-                found.entry(address).or_insert_with(|| KnownAddress {
-                    namespace: service.key.namespace.clone(),
-                    has_sidecar: false,
-                });
+                add(&mut found, service, address, false);
             }
         }
     }
@@ -124,13 +115,6 @@ impl Snapshot {
 }
 
 fn add_service(own: &ClusterId, service: &Import, found: &mut BTreeMap<IpAddr, KnownAddress>) {
-    let mut add = |address: IpAddr, has_sidecar: bool| {
-        let known = found.entry(address).or_insert_with(|| KnownAddress {
-            namespace: service.key.namespace.clone(),
-            has_sidecar,
-        });
-        known.has_sidecar |= has_sidecar;
-    };
     // Pods of other clusters can have the same addresses as hosts here.
     let pods = service.clusters.get(own).into_iter().flat_map(|own| &own.slices);
     let pods = pods.flat_map(|slice| &slice.endpoints);
@@ -139,16 +123,27 @@ fn add_service(own: &ClusterId, service: &Import, found: &mut BTreeMap<IpAddr, K
         .map(|pod| pod.address)
         .collect();
     for ip in &service.ips {
-        add(*ip, !with_sidecar.is_empty());
+        add(found, service, *ip, !with_sidecar.is_empty());
     }
-    with_sidecar.into_iter().for_each(|pod| add(pod, true));
+    with_sidecar
+        .into_iter()
+        .for_each(|pod| add(found, service, pod, true));
     for stand_in in service
         .clusters
         .values()
         .flat_map(|cluster| cluster.stand_ins.values())
     {
-        add(*stand_in, false);
+        add(found, service, *stand_in, false);
     }
+}
+
+/// The first service with `address` gives it its namespace.
+fn add(found: &mut BTreeMap<IpAddr, KnownAddress>, service: &Import, address: IpAddr, has_sidecar: bool) {
+    let known = found.entry(address).or_insert_with(|| KnownAddress {
+        namespace: service.key.namespace.clone(),
+        has_sidecar,
+    });
+    known.has_sidecar |= has_sidecar;
 }
 
 #[cfg(test)]
