@@ -53,19 +53,12 @@ pub fn plan(
         family,
         from,
     } = request;
-    let exported = export
-        .spec
-        .ports
-        .iter()
-        .find(|own| own.protocol == protocol && own.port == port)
-        .ok_or(NoLocal::PortNotExported)?;
+    let exported = export.spec.port(protocol, port).ok_or(NoLocal::PortNotExported)?;
     let slices = export
         .slices
         .iter()
         .filter(|slice| family.is_none_or(|family| family == slice.family));
-    let serving = slices.filter_map(|slice| Some((slice, slice.port(&exported.name, protocol)?)));
-    let endpoints =
-        serving.flat_map(|(slice, number)| slice.endpoints.iter().map(move |endpoint| (endpoint, number)));
+    let endpoints = slices.flat_map(|slice| exported.endpoints_in(slice));
     let preference = Preference::of(Scope::Clusterset, &export.spec);
     let mut pools = Pools::new(preference, true);
     for ((address, number), endpoint) in each_once(endpoints) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::capacity::{Capacity, REPLICAS_MAX};
+use crate::model::endpoint::Endpoint;
 use crate::model::endpoint::{EndpointSlice, IpFamily, Protocol, ready_pods};
 use crate::model::loss_policy::LossPolicy;
 use crate::model::name::{ClusterId, ServiceKey};
@@ -96,6 +97,24 @@ pub struct Export {
     pub slices: Vec<EndpointSlice>,
     /// None unless the export lets Tombolo scale its workload.
     pub capacity: Option<Capacity>,
+}
+
+impl ServicePort {
+    /// The endpoints of `slice`, each with the number at which it serves this port.
+    pub fn endpoints_in<'s>(&self, slice: &'s EndpointSlice) -> impl Iterator<Item = (&'s Endpoint, u16)> {
+        let number = slice.port(&self.name, self.protocol);
+        let endpoints = |number| slice.endpoints.iter().map(move |endpoint| (endpoint, number));
+        number.into_iter().flat_map(endpoints)
+    }
+}
+
+impl ServiceSpec {
+    /// The port with this protocol and number.
+    #[must_use]
+    pub fn port(&self, protocol: Protocol, number: u16) -> Option<&ServicePort> {
+        let mut ports = self.ports.iter();
+        ports.find(|port| port.protocol == protocol && port.port == number)
+    }
 }
 
 impl Export {

@@ -178,10 +178,7 @@ impl Import {
     /// The merged port with this number.
     #[must_use]
     pub fn port(&self, protocol: Protocol, number: u16) -> Option<&ServicePort> {
-        self.spec
-            .ports
-            .iter()
-            .find(|port| port.protocol == protocol && port.port == number)
+        self.spec.port(protocol, number)
     }
 
     /// Whether kube-proxy sends all new connections to `port` straight to the pods of the cluster `own`. `local_first` is the setting
@@ -221,12 +218,7 @@ impl ImportedCluster {
         self.slices
             .iter()
             .filter(move |slice| exposed && family.is_none_or(|family| family == slice.family))
-            .filter_map(move |slice| {
-                slice
-                    .port(&port.name, port.protocol)
-                    .map(|number| (slice, number))
-            })
-            .flat_map(|(slice, number)| slice.endpoints.iter().map(move |endpoint| (endpoint, number)))
+            .flat_map(|slice| port.endpoints_in(slice))
     }
 }
 

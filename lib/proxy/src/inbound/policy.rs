@@ -154,17 +154,8 @@ fn service_at(snapshot: &Snapshot, address: SocketAddr) -> Option<(PortId, AppPr
         .chain(services)
         .find_map(|(scope, service, ports, slices)| {
             ports.iter().find_map(|port| {
-                let serving = slices
-                    .iter()
-                    .filter_map(|slice| Some((slice, slice.port(&port.name, port.protocol)?)));
-                let endpoints = serving.flat_map(|(slice, number)| {
-                    let endpoints = slice.endpoints.iter();
-                    endpoints
-                        .map(move |endpoint| (SocketAddr::new(endpoint.address, number), endpoint.readiness))
-                });
-                let ready = endpoints
-                    .clone()
-                    .filter(|(_, readiness)| *readiness == Readiness::Ready);
+                let endpoints = || slices.iter().flat_map(|slice| port.endpoints_in(slice));
+                let ready = endpoints().filter(|(one, _)| one.readiness == Readiness::Ready);
 
                 let id = PortId {
                     scope,
@@ -172,7 +163,7 @@ fn service_at(snapshot: &Snapshot, address: SocketAddr) -> Option<(PortId, AppPr
                     protocol: port.protocol,
                     port: port.port,
                 };
-                let serves = endpoints.clone().any(|(endpoint, _)| endpoint == address);
+                let serves = endpoints().any(|(one, number)| SocketAddr::new(one.address, number) == address);
                 serves.then(|| (id, app_protocol(port), ready.count()))
             })
         })

@@ -271,14 +271,11 @@ fn imported<'s>(
 /// The same for a service that this cluster exports.
 fn exported<'s>(snapshot: &'s Snapshot, port: &PortId, address: IpAddr) -> Option<(&'s Endpoint, u16)> {
     let export = snapshot.exports.get(&port.service)?;
-    let mut ports = export.spec.ports.iter();
-    let service_port = ports.find(|own| own.protocol == port.protocol && own.port == port.port)?;
+    let service_port = export.spec.port(port.protocol, port.port)?;
 
-    export.slices.iter().find_map(|slice| {
-        let mut endpoints = slice.endpoints.iter();
-        let endpoint = endpoints.find(|endpoint| endpoint.address == address)?;
-        Some((endpoint, slice.port(&service_port.name, port.protocol)?))
-    })
+    let slices = export.slices.iter();
+    let mut endpoints = slices.flat_map(|slice| service_port.endpoints_in(slice));
+    endpoints.find(|(endpoint, _)| endpoint.address == address)
 }
 
 #[cfg(test)]

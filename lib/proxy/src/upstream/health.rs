@@ -327,20 +327,16 @@ fn members<'a>(snapshot: &'a Snapshot, port: &'a PortId) -> impl Iterator<Item =
         }
     };
 
-    let serving = service.into_iter().flat_map(move |(ports, slices)| {
+    let endpoints = service.into_iter().flat_map(move |(ports, slices)| {
         let mut ports = ports.iter();
         let found = ports.find(|own| own.protocol == port.protocol && own.port == port.port);
-        found.into_iter().flat_map(|own| {
-            let slices = slices.iter();
-            slices.filter_map(|slice| Some((slice, slice.port(&own.name, own.protocol)?)))
-        })
+        found
+            .into_iter()
+            .flat_map(|own| slices.iter().flat_map(|slice| own.endpoints_in(slice)))
     });
 
-    serving.flat_map(move |(slice, number)| {
-        let endpoints = slice.endpoints.iter();
-        let serving = endpoints.filter(|endpoint| endpoint.readiness != Readiness::NotReady);
-        serving.map(move |endpoint| (snapshot.cluster.clone(), endpoint.address, number))
-    })
+    let serving = endpoints.filter(|(endpoint, _)| endpoint.readiness != Readiness::NotReady);
+    serving.map(|(endpoint, number)| (snapshot.cluster.clone(), endpoint.address, number))
 }
 
 #[cfg(test)]
