@@ -206,9 +206,10 @@ impl Headers {
 }
 
 /// How long a body is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Length {
     /// There is no body.
+    #[default]
     Empty,
     /// So many bytes.
     Known(u64),
@@ -217,7 +218,7 @@ pub(crate) enum Length {
 }
 
 /// The head of a request.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct RequestHead {
     pub(crate) method: Bytes,
     /// Scheme and authority of an absolute target, such as `http://host`. Empty otherwise.
@@ -248,17 +249,8 @@ impl RequestHead {
     pub(crate) fn placeholder() -> Self {
         Self {
             method: "OPTIONS".into(),
-            prefix: Bytes::new(),
-            is_https: false,
-            is_secure: false,
             path: "*".into(),
-            raw_path: None,
-            authority: Bytes::new(),
-            headers: Headers::default(),
-            length: Length::Empty,
-            upgrade: None,
-            accepts_trailers: false,
-            expects_continue: false,
+            ..Self::default()
         }
     }
 

@@ -288,12 +288,7 @@ async fn refuse(mut stream: Stream, refusal: Refusal) -> Result<(), FlowError> {
         .headers
         .set(REASON_HEADER, reason.replace(char::is_control, " "));
 
-    let last = head::Connection {
-        keeps_alive: false,
-        is_old: false,
-        is_chunked: false,
-    };
-    write_response(&answer.head, last, &mut bytes);
+    write_response(&answer.head, head::Connection::default(), &mut bytes);
 
     let sent = async {
         send(&mut stream, &bytes).await?;

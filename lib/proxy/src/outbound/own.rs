@@ -181,17 +181,12 @@ fn grpc_head(server: &Server, method: &'static str) -> RequestHead {
 
     RequestHead {
         method: "POST".into(),
-        prefix: Bytes::new(),
-        is_https: false,
-        is_secure: false,
-        raw_path: None,
         path: method.into(),
         authority: server.to_string().into(),
         headers,
         length: Length::Unknown,
-        upgrade: None,
         accepts_trailers: true,
-        expects_continue: false,
+        ..RequestHead::default()
     }
 }
 

@@ -11,7 +11,7 @@ use crate::model::policy::follows_drains;
 use crate::model::snapshot::ClusterView;
 
 /// What a drain means for one service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Outlook {
     /// The clusters that can take its calls.
     pub receivers: BTreeSet<ClusterId>,
@@ -86,10 +86,7 @@ pub(super) fn outlook_by(
     };
     let others = exports.iter().filter(is_usable);
     let others: Vec<_> = others.map(|export| (&export.cluster, ports_of(export))).collect();
-    let mut outlook = Outlook {
-        receivers: BTreeSet::new(),
-        obstacle: None,
-    };
+    let mut outlook = Outlook::default();
     for port in ready_ports(own) {
         let serving = others.iter().filter(|(_, ports)| ports.contains(&port));
         let serving: Vec<&ClusterId> = serving.map(|(cluster, _)| *cluster).collect();

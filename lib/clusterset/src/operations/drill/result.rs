@@ -218,6 +218,7 @@ fn stopped_early(samples: &[Sample], failure_end: u64) -> Option<u64> {
 }
 
 /// The requests that ended before the failure.
+#[derive(Default)]
 struct Baseline {
     total: usize,
     by_target: usize,
@@ -230,13 +231,7 @@ struct Baseline {
 
 impl Baseline {
     fn of(drill: &Drill, phases: &Phases, samples: &[Sample]) -> Self {
-        let mut baseline = Self {
-            total: 0,
-            by_target: 0,
-            failed: 0,
-            lost: 0,
-            first_loss: None,
-        };
+        let mut baseline = Self::default();
 
         let lost = samples
             .iter()

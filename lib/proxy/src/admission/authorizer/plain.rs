@@ -49,17 +49,10 @@ pub(super) fn question(check: &HttpCheck, request: &RequestHead, client: IpAddr)
 
     RequestHead {
         method,
-        prefix: Bytes::new(),
-        is_https: false,
-        is_secure: false,
-        raw_path: None,
         path,
         authority: request.authority.clone(),
         headers,
-        length: Length::Empty,
-        upgrade: None,
-        accepts_trailers: false,
-        expects_continue: false,
+        ..RequestHead::default()
     }
 }
 

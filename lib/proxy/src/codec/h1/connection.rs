@@ -262,12 +262,7 @@ impl Writer {
         let mut head = ResponseHead::new(status, body.len());
         head.headers.set(REASON_HEADER, reason);
 
-        let connection = Connection {
-            keeps_alive: false,
-            is_old: false,
-            is_chunked: false,
-        };
-        self.response(&head, connection);
+        self.response(&head, Connection::default());
         self.output.extend_from_slice(body.as_bytes());
     }
 

@@ -49,8 +49,8 @@ const TOO_LONG: Malformed = Malformed {
     reason: "the address is longer than 64 KiB",
 };
 
-/// What an HTTP/1 head says about its connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What an HTTP/1 head says about its connection. By default, it is HTTP/1.1 and ends after this message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Connection {
     /// Whether further messages may follow.
     pub(crate) keeps_alive: bool,
