@@ -89,9 +89,6 @@ pub(crate) fn request_head(request: &Request<Receiver>) -> RequestHead {
     let host = map
         .get("host")
         .map(|host| Bytes::copy_from_slice(host.as_bytes()));
-    let length = map
-        .get("content-length")
-        .and_then(|length| length.to_str().ok()?.parse().ok());
 
     RequestHead {
         method: match *request.method() {
@@ -109,11 +106,7 @@ pub(crate) fn request_head(request: &Request<Receiver>) -> RequestHead {
             None => host.unwrap_or_default(),
         },
         headers,
-        length: match (request.body().is_over(), length) {
-            (true, _) => Length::Empty,
-            (false, Some(length)) => Length::Known(length),
-            (false, None) => Length::Unknown,
-        },
+        length: body_length(map, request.body().is_over()),
         upgrade: (request.extensions().get::<Protocol>()).map(|protocol| copy(protocol.as_str())),
         accepts_trailers,
         expects_continue: map
@@ -161,19 +154,12 @@ pub(crate) fn request(head: &RequestHead) -> Option<Request<()>> {
 
 pub(crate) fn response_head<B>(response: &Response<B>, is_over: bool) -> ResponseHead {
     let map = response.headers();
-    let length = map
-        .get("content-length")
-        .and_then(|length| length.to_str().ok()?.parse().ok());
 
     ResponseHead {
         status: response.status().as_u16(),
         reason: Bytes::new(),
         headers: from_map(map),
-        length: match (is_over, length) {
-            (true, _) => Length::Empty,
-            (false, Some(length)) => Length::Known(length),
-            (false, None) => Length::Unknown,
-        },
+        length: body_length(map, is_over),
         upgrade: None,
     }
 }
@@ -184,4 +170,15 @@ pub(crate) fn response(head: &ResponseHead) -> Response<()> {
     *response.status_mut() = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
     *response.headers_mut() = to_map(&head.headers);
     response
+}
+
+/// The length of the body behind a head. `is_over` says whether the stream has ended with that head.
+fn body_length(map: &HeaderMap, is_over: bool) -> Length {
+    if is_over {
+        return Length::Empty;
+    }
+
+    let length = map.get("content-length");
+    let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
+    length.map_or(Length::Unknown, Length::Known)
 }

@@ -217,6 +217,16 @@ pub(crate) enum Length {
     Unknown,
 }
 
+impl Length {
+    /// The length of a body with so many bytes.
+    pub(crate) fn of(bytes: u64) -> Self {
+        match bytes {
+            0 => Self::Empty,
+            bytes => Self::Known(bytes),
+        }
+    }
+}
+
 /// The head of a request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RequestHead {
@@ -405,10 +415,7 @@ impl ResponseHead {
             status,
             reason: Bytes::new(),
             headers,
-            length: match length {
-                0 => Length::Empty,
-                length => Length::Known(length as u64),
-            },
+            length: Length::of(length as u64),
             upgrade: None,
         }
     }

@@ -95,10 +95,7 @@ async fn copy(
     };
 
     let length = body.iter().map(Bytes::len).sum::<usize>();
-    head.length = match length {
-        0 => Length::Empty,
-        length => Length::Known(length as u64),
-    };
+    head.length = Length::of(length as u64);
     if length > 0 {
         head.headers.set("content-length", length.to_string());
     }

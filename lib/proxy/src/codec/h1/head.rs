@@ -440,18 +440,15 @@ impl HeaderSummary {
             (true, Some(_)) => Err(malformed("the request has a length and chunks")),
             (true, None) if is_old => Err(malformed("HTTP/1.0 has no chunks")),
             (true, None) => Ok(Length::Unknown),
-            (false, None | Some(0)) => Ok(Length::Empty),
-            (false, Some(length)) => Ok(Length::Known(length)),
+            (false, length) => Ok(length.map_or(Length::Empty, Length::of)),
         }
     }
 
     /// The length of a response that may have a body.
     fn response_length(&self) -> Length {
         match (self.is_chunked, self.length) {
-            (true, _) => Length::Unknown,
-            (false, Some(0)) => Length::Empty,
-            (false, Some(length)) => Length::Known(length),
-            (false, None) => Length::Unknown,
+            (true, _) | (false, None) => Length::Unknown,
+            (false, Some(length)) => Length::of(length),
         }
     }
 
