@@ -26,11 +26,7 @@ pub(crate) fn of_tls(session: impl Into<TlsStream<ReadAhead<Stream>>>) -> Stream
 pub(crate) fn rewound(unread: BytesMut, stream: Stream) -> Stream {
     match unread.is_empty() {
         true => stream,
-        false => Stream::Other(Box::new(Layer {
-            unread,
-            io: stream,
-            below: |stream| Some(stream),
-        })),
+        false => Stream::Other(Box::new(Layer::new(stream, Unread(unread), |io| Some(io)))),
     }
 }
 
@@ -44,18 +40,37 @@ pub(crate) fn layer<T>(io: T, below: fn(&T) -> Option<&Stream>) -> Stream
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + Debug + 'static,
 {
-    let unread = BytesMut::new();
-    Stream::Other(Box::new(Layer { unread, io, below }))
+    Stream::Other(Box::new(Layer::new(io, Unchanged, below)))
 }
 
+/// How a [`Layer`] reads from its `io`.
+pub(crate) trait ReadFilter<T: AsyncRead + Unpin>: Send + Unpin + Debug {
+    fn read(&mut self, io: &mut T, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>>;
+}
+
+/// Reads from `io` through `filter`, and passes all writes on.
 #[derive(Debug)]
-struct Layer<T> {
-    unread: BytesMut,
+pub(crate) struct Layer<T, F> {
     io: T,
+    filter: F,
     below: fn(&T) -> Option<&Stream>,
 }
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + Debug> Duplex for Layer<T> {
+#[derive(Debug)]
+struct Unchanged;
+
+/// Bytes that come before those of the stream.
+#[derive(Debug)]
+struct Unread(BytesMut);
+
+impl<T, F> Layer<T, F> {
+    /// `below` finds the stream that carries `io`.
+    pub(crate) fn new(io: T, filter: F, below: fn(&T) -> Option<&Stream>) -> Self {
+        Self { io, filter, below }
+    }
+}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + Debug, F: ReadFilter<T>> Duplex for Layer<T, F> {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
         (self.below)(&self.io)
             .ok_or(io::ErrorKind::Unsupported)?
@@ -85,23 +100,37 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + Debug> Duplex for Layer<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Layer<T> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.unread.is_empty() {
-            return Pin::new(&mut self.io).poll_read(cx, buffer);
+impl<T: AsyncRead + Unpin> ReadFilter<T> for Unchanged {
+    fn read(&mut self, io: &mut T, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(io).poll_read(cx, buffer)
+    }
+}
+
+impl<T: AsyncRead + Unpin> ReadFilter<T> for Unread {
+    fn read(&mut self, io: &mut T, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.0.is_empty() {
+            return Pin::new(io).poll_read(cx, buffer);
         }
-        let len = self.unread.len().min(buffer.remaining());
-        buffer.put_slice(&self.unread[..len]);
-        self.unread.advance(len);
+
+        let len = self.0.len().min(buffer.remaining());
+        buffer.put_slice(&self.0[..len]);
+        self.0.advance(len);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Layer<T> {
+impl<T: AsyncRead + Unpin, F: ReadFilter<T>> AsyncRead for Layer<T, F> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self { io, filter, .. } = self.get_mut();
+        filter.read(io, cx, buffer)
+    }
+}
+
+impl<T: AsyncWrite + Unpin, F: Unpin> AsyncWrite for Layer<T, F> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }

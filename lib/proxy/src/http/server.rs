@@ -250,7 +250,7 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     };
 
     let mut uploads = Uploads::of(session);
-    let reader = BatchReader::new(gathered.clone(), uploads.as_ref().map(|uploads| &uploads.bodies));
+    let reader = BatchReader::of(gathered.clone(), uploads.as_ref().map(|uploads| &uploads.bodies));
     let handshake = gathered.drive(settings.handshake::<_, Bytes>(reader));
     let mut connection = timeout(HEAD_TIMEOUT, handshake).await?.map_err(of_h2)?;
 

@@ -3,12 +3,12 @@
 //! The ClientHello travels in the header of the flow, so the handshake needs no further round trip between
 //! the clusters.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio_rustls::{Connect, TlsAcceptor, TlsStream};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::{Permit, SpiffeId};
@@ -17,7 +17,9 @@ use tombolo_tunnel::{LocalIdentity, ReadAhead};
 use super::compat;
 use super::mtls::{self, ALPN, ClientSession, Server, Session, is_workload};
 use super::opening::{Content, Opening, Origin, invalid};
-use crate::stream::{layer, unconnected};
+use crate::stream::{Layer, ReadFilter, unconnected};
+
+type Tls = TlsStream<ReadAhead<Stream>>;
 
 /// A handshake that waits for its flow.
 pub(crate) struct Offer {
@@ -82,32 +84,32 @@ pub(crate) async fn accept(
     Ok((stream(tls.into()), session))
 }
 
-fn stream(session: TlsStream<ReadAhead<Stream>>) -> Stream {
-    layer(NestedStream(session), |nested| {
-        Some(nested.0.get_ref().0.get_ref())
-    })
+fn stream(session: Tls) -> Stream {
+    let layer = Layer::new(session, EndsWithFlow, |tls| Some(tls.get_ref().0.get_ref()));
+    Stream::Other(Box::new(layer))
 }
 
-/// A TLS connection whose input ends only when that of the flow has ended too. A flow that is dropped before
+/// The input of a TLS connection ends only when that of the flow has ended too. A flow that is dropped before
 /// its end is reset, and loses what this side has sent last.
 #[derive(Debug)]
-struct NestedStream(TlsStream<ReadAhead<Stream>>);
+struct EndsWithFlow;
 
-impl AsyncRead for NestedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
+impl ReadFilter<Tls> for EndsWithFlow {
+    fn read(
+        &mut self,
+        tls: &mut Tls,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let room = buffer.remaining();
-        ready!(Pin::new(&mut self.0).poll_read(cx, buffer))?;
+        ready!(Pin::new(&mut *tls).poll_read(cx, buffer))?;
         if room == 0 || buffer.remaining() < room {
             return Poll::Ready(Ok(()));
         }
 
         let mut byte = [0];
         let mut rest = ReadBuf::new(&mut byte);
-        ready!(Pin::new(self.0.get_mut().0).poll_read(cx, &mut rest))?;
+        ready!(Pin::new(tls.get_mut().0).poll_read(cx, &mut rest))?;
 
         Poll::Ready(match rest.filled() {
             [] => Ok(()),
@@ -116,31 +118,5 @@ impl AsyncRead for NestedStream {
                 "bytes follow the end of TLS",
             )),
         })
-    }
-}
-
-impl AsyncWrite for NestedStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, bytes)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use super::body::{Gatherer, Receiver};
+use crate::stream::{Layer, ReadFilter};
 
 /// A frame with fewer bytes is small. A larger one has more data than overhead, even with the most padding.
 const SMALL_FRAME_BYTES: usize = 512;
@@ -36,10 +37,9 @@ pub(crate) struct Bodies {
     batch: Arc<AtomicUsize>,
 }
 
-/// A connection that reads nothing while the batch of its [`Bodies`] is full.
+/// Reads nothing from a connection while the batch of its [`Bodies`] is full.
 #[derive(Debug)]
-pub(crate) struct BatchReader<T> {
-    inner: T,
+pub(crate) struct BatchReader {
     scanner: FrameScanner,
     /// None: it never pauses.
     batch: Option<Arc<AtomicUsize>>,
@@ -51,7 +51,7 @@ struct FrameScanner {
     /// The bytes before the next header.
     to_skip: usize,
     header: [u8; HEADER_BYTES],
-    header_len: usize,
+    header_len: u8,
 }
 
 impl Bodies {
@@ -80,29 +80,21 @@ impl Bodies {
     }
 }
 
-impl<T> BatchReader<T> {
-    pub(crate) fn new(inner: T, bodies: Option<&Bodies>) -> Self {
-        Self {
-            inner,
+impl BatchReader {
+    pub(crate) fn of<T>(connection: T, bodies: Option<&Bodies>) -> Layer<T, Self> {
+        let reader = Self {
             scanner: FrameScanner::new(),
             batch: bodies.map(|bodies| Arc::clone(&bodies.batch)),
-        }
+        };
+        Layer::new(connection, reader, |_| None)
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for BatchReader<T> {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let Self {
-            inner,
-            scanner,
-            batch,
-        } = self.get_mut();
+impl<T: AsyncRead + Unpin> ReadFilter<T> for BatchReader {
+    fn read(&mut self, io: &mut T, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { scanner, batch } = self;
         let Some(batch) = batch else {
-            return Pin::new(inner).poll_read(cx, buffer);
+            return Pin::new(io).poll_read(cx, buffer);
         };
         if batch.load(Ordering::Relaxed) >= BATCH_FRAMES {
             // `Bodies::finish_batch` wakes the task.
@@ -110,36 +102,10 @@ impl<T: AsyncRead + Unpin> AsyncRead for BatchReader<T> {
         }
 
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut inner.take(READ_MAX)).poll_read(cx, buffer))?;
+        ready!(Pin::new(&mut io.take(READ_MAX)).poll_read(cx, buffer))?;
         batch.fetch_add(scanner.count_small(&buffer.filled()[before..]), Ordering::Relaxed);
 
         Poll::Ready(Ok(()))
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for BatchReader<T> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write_vectored(cx, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.inner.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(cx)
     }
 }
 
@@ -157,8 +123,8 @@ impl FrameScanner {
         let mut count = 0;
 
         while let Some([byte, rest @ ..]) = bytes.get(self.to_skip..) {
-            self.header[self.header_len] = *byte;
-            self.header_len = (self.header_len + 1) % HEADER_BYTES;
+            self.header[usize::from(self.header_len)] = *byte;
+            self.header_len = (self.header_len + 1) % HEADER_BYTES as u8;
             self.to_skip = 0;
             bytes = rest;
 
