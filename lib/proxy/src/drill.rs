@@ -23,6 +23,7 @@ use crate::gateway::Gateway;
 use crate::outbound::Outbound;
 use crate::outbound::own::{self, OWN_CLIENT};
 use crate::process::Process;
+use crate::stream::send;
 use crate::upstream::backends::Side;
 use crate::upstream::{Attempt, Route, Upstream, View};
 
@@ -363,11 +364,9 @@ async fn exchange(
         return stream.shutdown().await.map_err(io);
     };
 
-    stream
-        .write_all(plan::http_request(path, host).as_bytes())
-        .await
-        .map_err(io)?;
-    stream.flush().await.map_err(io)?;
+    let request = plan::http_request(path, host);
+    send(&mut stream, request.as_bytes()).await.map_err(io)?;
+
     let mut received = Vec::new();
 
     loop {

@@ -23,6 +23,7 @@ use self::client::Channel;
 pub(crate) use self::client::Client;
 use self::datagrams::Relay;
 use crate::process::Process;
+use crate::stream::set_reset_on_drop;
 use crate::telemetry::{Direction, End, FlowError, FlowRecord};
 use crate::upstream::{Attempt, Backend, BackendConnection, Placement, Route, Upstream};
 
@@ -198,12 +199,8 @@ async fn copy_between_connections(
         return End::ResetByLocal(error.to_string());
     }
 
-    for stream in [&client, &backend] {
-        // Data in the socket's buffer must still be delivered.
-        if let Err(error) = stream.reset_on_drop(false) {
-            tracing::trace!(%error, "connection was closed already");
-        }
-    }
+    set_reset_on_drop(&client, false);
+    set_reset_on_drop(&backend, false);
     End::Completed
 }
 

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio_rustls::TlsStream;
 use tombolo_daemon::seam::net::{Duplex, Stream};
 use tombolo_tunnel::ReadAhead;
@@ -33,6 +33,19 @@ pub(crate) fn rewound(unread: BytesMut, stream: Stream) -> Stream {
 /// A stream that has ended, in the place of one that is not open yet.
 pub(crate) fn unconnected() -> Stream {
     layer(tokio::io::empty(), |_| None)
+}
+
+/// Writes and flushes `bytes`.
+pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.flush().await
+}
+
+/// [`Stream::reset_on_drop`] for a connection that may be closed already.
+pub(crate) fn set_reset_on_drop(stream: &Stream, resets: bool) {
+    if let Err(error) = stream.reset_on_drop(resets) {
+        tracing::trace!(%error, "connection was closed already");
+    }
 }
 
 /// `io` as a stream. `below` finds the stream that carries it.

@@ -30,7 +30,7 @@ use crate::codec::h1::head::{self, Search, take_request, write_response};
 use crate::codec::message::{REASON_HEADER, RequestHead};
 use crate::flow::{self, detect::HELLO_TIMEOUT};
 use crate::http::answer;
-use crate::stream::rewound;
+use crate::stream::{rewound, send};
 use crate::telemetry::{Direction, ErrorKind, FlowError, FlowRecord};
 use crate::transport::mtls;
 use crate::transport::opening::{Content, Origin};
@@ -297,9 +297,4 @@ async fn refuse(mut stream: Stream, refusal: Refusal) -> Result<(), FlowError> {
     };
 
     sent.await.map_err(|_| FlowError::abandoned())
-}
-
-async fn send(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
-    stream.write_all(bytes).await?;
-    stream.flush().await
 }

@@ -8,6 +8,7 @@ use tombolo_daemon::seam::net::Stream;
 
 use crate::codec::h1::connection::join;
 use crate::flow::detect::{Guess, guess};
+use crate::stream::send;
 use crate::upstream::connection::Http1;
 
 /// Size of a read while the first bytes of a tunnel are checked.
@@ -68,9 +69,4 @@ async fn refuse_requests(client: &mut Stream, first: &mut BytesMut, backend: &mu
             send(client, &from_backend.split()).await?;
         }
     }
-}
-
-async fn send(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
-    stream.write_all(bytes).await?;
-    stream.flush().await
 }

@@ -25,7 +25,7 @@ use super::route::{Attempt, EgressTarget, NoRoute, Peer};
 use crate::codec::Version;
 use crate::codec::h1::head::{Search, take_response};
 use crate::codec::message::REASON_HEADER;
-use crate::stream::rewound;
+use crate::stream::{rewound, send};
 
 /// Asks the gateway to refuse the call unless it begins TLS. Without this header, it begins TLS if its own
 /// rules say so.
@@ -172,8 +172,7 @@ async fn ask(
     }
 
     request.push_str("\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    stream.flush().await?;
+    send(&mut stream, request.as_bytes()).await?;
 
     let mut input = BytesMut::new();
     let mut search = Search::default();

@@ -20,7 +20,7 @@ use super::path::Path;
 use super::{Outside, call_of};
 use crate::codec::Version;
 use crate::http::HEAD_TIMEOUT;
-use crate::stream::{layer, rewound, unconnected};
+use crate::stream::{layer, rewound, set_reset_on_drop, unconnected};
 use crate::telemetry::{End, FlowError, FlowRecord};
 use crate::upstream::Backend;
 
@@ -209,12 +209,6 @@ async fn until<T>(state: &Mutex<State>, find: impl Fn(&mut State) -> Option<T>) 
         find(&mut state).map_or_else(|| state.wait(cx), Poll::Ready)
     })
     .await
-}
-
-fn set_reset_on_drop(stream: &Stream, resets: bool) {
-    if let Err(error) = stream.reset_on_drop(resets) {
-        tracing::trace!(%error, "connection was closed already");
-    }
 }
 
 impl State {

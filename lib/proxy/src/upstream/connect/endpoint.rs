@@ -20,7 +20,7 @@ use super::own::OwnConnection;
 use super::{Backend, DatagramBackend, Success, link};
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
-use crate::stream::ending_with_its_socket;
+use crate::stream::{ending_with_its_socket, send};
 use crate::transport::mtls::{ClientSession, Server};
 use crate::transport::opening::{Content, Mode, Opening, Origin};
 use crate::transport::{foreign, mtls};
@@ -87,12 +87,8 @@ pub(super) async fn connect_tcp(
     let mut connection = connect_and_report(upstream, route, address, peer).await?;
 
     if let Some(hello) = route.client_hello.as_ref().filter(|_| connection.is_nested) {
-        let sent = async {
-            connection.stream.write_all(hello).await?;
-            connection.stream.flush().await
-        };
-        sent.await
-            .map_err(|error| failed(address, &format!("mTLS to {address}"), &error))?;
+        let sent = send(&mut connection.stream, hello).await;
+        sent.map_err(|error| failed(address, &format!("mTLS to {address}"), &error))?;
     }
 
     if let Peer::Gateway(target) = peer {
