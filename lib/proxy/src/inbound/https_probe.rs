@@ -13,9 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{
-    ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme, version,
-};
+use tokio_rustls::rustls::{DigitallySignedStruct, Error, ServerConfig, SignatureScheme, version};
 use tombolo_daemon::connection_limit::source_of;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::ReadAhead;
@@ -29,7 +27,7 @@ use crate::codec::h1::head::Connection;
 use crate::codec::message::{Frame, RequestHead, ResponseHead};
 use crate::stream::of_tls;
 use crate::telemetry::End;
-use crate::transport::host_tls::Configs;
+use crate::transport::host_tls::{Configs, client_builder};
 
 /// The kubelet reads so many bytes of a body. A hook lasts until then.
 const BODY_MAX: usize = 10 * 1024;
@@ -103,9 +101,7 @@ async fn answer(inbound: &Inbound, mut request: ProbeRequest, client: SocketAddr
 
 /// The application's status, after its redirects.
 async fn status(inbound: &Inbound, mut head: RequestHead, client: SocketAddr) -> io::Result<u16> {
-    let config = ClientConfig::builder_with_provider(default_provider().into())
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
+    let config = client_builder()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AnyCertificate))
         .with_no_client_auth();

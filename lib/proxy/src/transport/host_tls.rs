@@ -9,7 +9,9 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, ConfigBuilder, Error, RootCertStore, WantsVerifier,
+};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::ReadAhead;
 
@@ -74,9 +76,7 @@ impl Configs {
     }
 
     fn new(roots: RootCertStore) -> io::Result<Self> {
-        let config = ClientConfig::builder_with_provider(default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
+        let config = client_builder()?
             .with_root_certificates(roots)
             .with_no_client_auth();
         Ok(Self::of(&config))
@@ -94,6 +94,13 @@ impl Configs {
             other: Arc::new(config.clone()),
         }
     }
+}
+
+/// Begins the configuration of a client, with TLS 1.2 and 1.3.
+pub(crate) fn client_builder() -> io::Result<ConfigBuilder<ClientConfig, WantsVerifier>> {
+    ClientConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)
 }
 
 /// Names the fix for certificates that OpenSSL accepts and rustls does not.

@@ -10,17 +10,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tombolo_traffic::keys::{AltName, Authorities};
 use tombolo_traffic::model::HostTrust;
 
 use super::alt_names::Verifier;
-use super::host_tls::{Configs, public_roots};
+use super::host_tls::{Configs, client_builder, public_roots};
 
 /// How long the content of files is used. New connections then use a renewed certificate.
 const FRESH: Duration = Duration::from_secs(60);
@@ -65,9 +64,7 @@ fn load(trust: &HostTrust) -> io::Result<Configs> {
         (None, None) => Verifier::new(public_roots()?, names)?,
     };
 
-    let builder = ClientConfig::builder_with_provider(default_provider().into())
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
+    let builder = client_builder()?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
 

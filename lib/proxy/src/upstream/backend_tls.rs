@@ -4,16 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tombolo_traffic::keys::{AltName, BackendTls};
 
 use super::Backend;
 use crate::codec::Version;
 use crate::transport::alt_names::Verifier;
-use crate::transport::host_tls::{Configs, public_roots};
+use crate::transport::host_tls::{Configs, client_builder, public_roots};
 
 /// The next [`BackendClient::id`].
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
@@ -42,9 +40,7 @@ impl BackendClient {
             None => Verifier::new(public_roots()?, names)?,
         };
 
-        let builder = ClientConfig::builder_with_provider(default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
+        let builder = client_builder()?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
         let mut config = match &policy.client {
