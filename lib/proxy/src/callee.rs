@@ -6,8 +6,9 @@ use std::sync::LazyLock;
 
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::export::ServicePort;
 use tombolo_clusterset::model::places::Target;
-use tombolo_clusterset::model::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::{Import, Scope, Snapshot};
 
 /// The placeholder name for an address that belongs to no service.
 #[expect(clippy::expect_used, reason = "the text is a valid name")]
@@ -28,6 +29,12 @@ pub struct PortId {
 }
 
 impl PortId {
+    /// The service and its port, if `snapshot` has both.
+    pub(crate) fn find<'s>(&self, snapshot: &'s Snapshot) -> Option<(&'s Import, &'s ServicePort)> {
+        let service = snapshot.service(self.scope, &self.service)?;
+        Some((service, service.port(self.protocol, self.port)?))
+    }
+
     pub(crate) fn of_target(scope: Scope, target: &Target, protocol: Protocol) -> Self {
         Self {
             protocol,

@@ -316,15 +316,9 @@ async fn send_over_new_connection(
     path: Option<&str>,
     host: &str,
 ) -> Result<ClusterId, String> {
-    let view = View {
-        snapshot: &upstream
-            .process
-            .snapshots
-            .current()
-            .ok_or("there is no snapshot yet")?,
-        side: Side::Import,
-        policies: None,
-    };
+    let snapshot = upstream.process.snapshots.current();
+    let snapshot = snapshot.ok_or("there is no snapshot yet")?;
+    let view = View::of_imports(&snapshot, None);
     let current = upstream.port(view, &port).map_err(|error| error.to_string())?;
     let mut attempts = upstream.balance(&current, None, OWN_CLIENT.ip());
 

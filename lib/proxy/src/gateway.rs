@@ -359,8 +359,7 @@ impl Gateway {
     /// gateway reads no requests there.
     fn wait_for_requests(&self, id: &PortId) -> Option<Duration> {
         let snapshot = self.upstream.process.snapshots.current()?;
-        let import = snapshot.service(id.scope, &id.service)?;
-        let port = import.port(id.protocol, id.port)?;
+        let (import, port) = id.find(&snapshot)?;
 
         let wait = if app_protocol(port) == AppProtocol::Http {
             PATIENCE
@@ -425,12 +424,9 @@ impl Gateway {
 
     fn is_http(&self, id: &PortId) -> bool {
         let snapshot = self.upstream.process.snapshots.current();
-        let service = snapshot
-            .as_ref()
-            .and_then(|snapshot| snapshot.service(id.scope, &id.service));
-        let port = service.and_then(|service| service.port(id.protocol, id.port));
+        let found = snapshot.as_ref().and_then(|snapshot| id.find(snapshot));
 
-        id.protocol == Protocol::Tcp && port.is_some_and(|port| app_protocol(port) == AppProtocol::Http)
+        id.protocol == Protocol::Tcp && found.is_some_and(|(_, port)| app_protocol(port) == AppProtocol::Http)
     }
 
     fn identify_caller(&self, client: &Client, address: SocketAddr) -> FlowCaller {

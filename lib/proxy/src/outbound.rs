@@ -336,11 +336,7 @@ impl Outbound {
         let mut hostname = None;
         let attempts = match destination {
             Destination::Service(scope, target) => {
-                let view = View {
-                    snapshot,
-                    side: Side::Import,
-                    policies: Some(&policies),
-                };
+                let view = View::of_imports(snapshot, Some(&policies));
                 let id = PortId::of_target(*scope, target, record.info.callee.protocol());
                 if target.endpoint.is_none()
                     && let Some(route) = self.route_by_rules(view, &id, server_name.as_deref(), record)?

@@ -39,9 +39,7 @@ impl BackendClients {
     ) -> Result<Option<Arc<BackendClient>>, String> {
         let port_name = || {
             let snapshot = upstream.process.snapshots.current()?;
-            let port = snapshot
-                .service(id.scope, &id.service)?
-                .port(id.protocol, id.port)?;
+            let (_, port) = id.find(&snapshot)?;
             Some(port.name.clone())
         };
         let Some(policy) = gateway.backend_tls(&id.service, || port_name().unwrap_or_default()) else {

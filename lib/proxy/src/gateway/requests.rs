@@ -262,11 +262,7 @@ impl RequestHandler {
             .snapshots
             .current()
             .ok_or(NoRoute::NoSnapshot)?;
-        let view = View {
-            snapshot,
-            side: Side::Import,
-            policies: None,
-        };
+        let view = View::of_imports(snapshot, None);
 
         let port = requests.upstream.port(view, &requests.port)?;
         let has_detour = || {

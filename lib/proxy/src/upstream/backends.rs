@@ -262,8 +262,7 @@ fn imported<'s>(
     cluster: &ClusterId,
     address: IpAddr,
 ) -> Option<(&'s Endpoint, u16)> {
-    let import = snapshot.service(port.scope, &port.service)?;
-    let service_port = import.port(port.protocol, port.port)?;
+    let (import, service_port) = port.find(snapshot)?;
     let mut endpoints = import.clusters.get(cluster)?.endpoints(service_port, None);
     endpoints.find(|(endpoint, _)| endpoint.address == address && endpoint.readiness != Readiness::NotReady)
 }

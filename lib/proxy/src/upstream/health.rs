@@ -197,9 +197,7 @@ impl Health {
         }
 
         let mut all: Members = members(snapshot, port).collect();
-        let import = snapshot.service(port.scope, &port.service);
-        if let Some(import) = import
-            && let Some(service_port) = import.port(port.protocol, port.port)
+        if let Some((import, service_port)) = port.find(snapshot)
             && (self.knows_all_clusters
                 || balances_requests(&import.spec, service_port, import.clusters.len()))
         {

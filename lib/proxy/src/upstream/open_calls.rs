@@ -171,11 +171,7 @@ impl Upstream {
 
     pub(crate) fn current_port(&self, snapshot: &Arc<Snapshot>, id: &PortId) -> Option<Arc<Port>> {
         let policies = (!self.process.is_gateway()).then(|| self.process.compiler.of(snapshot));
-        let view = View {
-            snapshot,
-            side: Side::Import,
-            policies: policies.as_ref(),
-        };
+        let view = View::of_imports(snapshot, policies.as_ref());
         self.port(view, id).ok()
     }
 }

@@ -74,6 +74,17 @@ pub(crate) struct View<'v> {
     pub(crate) policies: Option<&'v Arc<PolicySet>>,
 }
 
+impl<'v> View<'v> {
+    /// The view of a call that starts in this cluster.
+    pub(crate) fn of_imports(snapshot: &'v Arc<Snapshot>, policies: Option<&'v Arc<PolicySet>>) -> Self {
+        Self {
+            snapshot,
+            side: Side::Import,
+            policies,
+        }
+    }
+}
+
 impl Upstream {
     /// Lists the endpoints that a flow to the port `id` tries, in order. If `target` has a pod, only that
     /// one is tried. `key` is the client's address for session affinity. The second value is set if a drain
@@ -217,22 +228,14 @@ impl Upstream {
     }
 
     fn signals(&self, snapshot: &Snapshot, id: &PortId, links: &Links, before: Option<usize>) -> Signals {
-        let import = snapshot.service(id.scope, &id.service);
-        let usual = |import: &Arc<Import>| {
-            usually_ready(
-                &snapshot.cluster,
-                import,
-                import.port(id.protocol, id.port)?,
-                before,
-            )
-        };
+        let usual = |(import, port)| usually_ready(&snapshot.cluster, import, port, before);
 
         Signals {
             links: links.clone(),
             ejected: self.health.ejected_of(id).as_deref().cloned().unwrap_or_default(),
             ejections_spill: self.health.is_explicit(id),
             hidden: self.down_in(snapshot, id).into_iter().collect(),
-            usually_ready: import.and_then(usual),
+            usually_ready: id.find(snapshot).and_then(usual),
         }
     }
 
@@ -262,8 +265,7 @@ impl Upstream {
             return Ok(Port::new(id, &backends, None, old, now));
         }
 
-        let import = snapshot.service(id.scope, &id.service).ok_or_else(unknown)?;
-        let port = import.port(id.protocol, id.port).ok_or_else(unknown)?;
+        let (import, port) = id.find(snapshot).ok_or_else(unknown)?;
         let backends = backends::of_import(snapshot, id.scope, import, port, from, signals);
         let backends = Backends {
             plain: pods_without_mtls(view, id, &backends),

@@ -211,11 +211,7 @@ impl RefusalProbe {
         match &self.subject {
             Subject::Service(scope, target) => {
                 let policies = (!process.is_gateway()).then(|| process.compiler.of(snapshot));
-                let view = View {
-                    snapshot,
-                    side: Side::Import,
-                    policies: policies.as_ref(),
-                };
+                let view = View::of_imports(snapshot, policies.as_ref());
                 self.ways_to_service(
                     view,
                     PortId::tcp(*scope, target.service.clone(), target.port),
@@ -237,8 +233,7 @@ impl RefusalProbe {
 
     fn ways_to_service(&self, view: View<'_>, id: PortId, target: &Target) -> Option<Ways> {
         let upstream = &self.upstream;
-        let service = view.snapshot.service(id.scope, &id.service)?;
-        let declared = service.port(id.protocol, id.port)?;
+        let (service, declared) = id.find(view.snapshot)?;
         // The listener of a state transfer accepts one connection, and its client may come too late for that of a probe.
         if app_protocol(declared) == AppProtocol::Http || is_extra_port(&service.spec, id.port) {
             return None;
