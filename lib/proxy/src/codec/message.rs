@@ -118,7 +118,7 @@ impl Headers {
         self.fields.len()
     }
 
-    fn values<'h>(&'h self, name: &str) -> impl Iterator<Item = &'h [u8]> {
+    pub(crate) fn values<'h>(&'h self, name: &str) -> impl Iterator<Item = &'h [u8]> {
         let named = self
             .fields
             .iter()
@@ -431,6 +431,14 @@ pub(crate) enum Frame {
     Data(Bytes),
     /// Headers after the body. They are the last part.
     Trailers(Headers),
+}
+
+/// A header name in lower case and with `-` for `_`. Some servers do not tell such names apart.
+pub(crate) fn folded(name: &[u8]) -> impl Iterator<Item = u8> {
+    name.iter().map(|byte| match byte {
+        b'_' => b'-',
+        _ => byte.to_ascii_lowercase(),
+    })
 }
 
 #[cfg(test)]

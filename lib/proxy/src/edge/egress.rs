@@ -258,10 +258,7 @@ async fn plan_attempts(
 
     addresses.shuffle(&mut upstream.process.rng());
     let peer = server_of(exit);
-    let attempt = |address| Attempt::Endpoint {
-        address,
-        peer: peer.clone(),
-    };
+    let attempt = |address| peer.at(address);
     Ok(addresses.into_iter().take(ATTEMPTS_MAX).map(attempt).collect())
 }
 

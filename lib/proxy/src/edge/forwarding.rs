@@ -10,7 +10,7 @@ use tombolo_edge_rules::{client_address, is_trusted};
 use tombolo_traffic::Request;
 use tombolo_traffic::path::normalized;
 
-use crate::codec::message::RequestHead;
+use crate::codec::message::{RequestHead, folded};
 
 const FOR: &str = "x-forwarded-for";
 const PROTO: &str = "x-forwarded-proto";
@@ -129,16 +129,7 @@ fn called_port(head: &RequestHead, named: Option<&[u8]>) -> u16 {
 /// Whether applications or sidecars believe that a proxy has written the header. CGI and its relatives read
 /// `_` as `-`.
 fn is_claim(name: &[u8]) -> bool {
-    let begins = |prefix: &str| {
-        let plain = name.iter().map(|byte| {
-            if *byte == b'_' {
-                b'-'
-            } else {
-                byte.to_ascii_lowercase()
-            }
-        });
-        plain.take(prefix.len()).eq(prefix.bytes())
-    };
+    let begins = |prefix: &str| folded(name).take(prefix.len()).eq(prefix.bytes());
 
     ["x-forwarded-", "x-tombolo-", "x-envoy-"].into_iter().any(begins)
         || ["forwarded", "x-real-ip", "true-client-ip", "proxy"]

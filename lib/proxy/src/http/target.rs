@@ -193,10 +193,8 @@ fn new_cookie(session: &Session, head: &RequestHead, balancing: &Balancing) -> O
 
 /// The value of a cookie.
 fn cookie<'h>(headers: &'h Headers, name: &str) -> Option<&'h [u8]> {
-    let cookies = headers
-        .iter()
-        .filter(|(own, _)| own.eq_ignore_ascii_case(b"cookie"));
-    let mut pairs = cookies.flat_map(|(_, value)| value.split(|byte| *byte == b';'));
+    let cookies = headers.values("cookie");
+    let mut pairs = cookies.flat_map(|value| value.split(|byte| *byte == b';'));
     pairs.find_map(|pair| {
         pair.trim_ascii()
             .strip_prefix(name.as_bytes())?

@@ -65,16 +65,8 @@ impl Requests {
     }
 
     pub(crate) fn record(&self) -> Record<'_> {
-        let labels = Labels {
-            service: self.callee.service().map(|id| id.service.clone()),
-            ..Labels::default()
-        };
-        Record::begin(
-            &self.session.upstream.telemetry,
-            labels,
-            self.session.client,
-            self.callee.port(),
-        )
+        let session = &self.session;
+        Record::outbound(&session.upstream.telemetry, &self.callee, session.client)
     }
 
     pub(super) async fn serve_recorded(

@@ -449,11 +449,7 @@ impl<'t> FlowRecord<'t> {
     }
 
     fn outbound(&self) -> Record<'t> {
-        let labels = Labels {
-            service: self.info.callee.service().map(|id| id.service.clone()),
-            ..Labels::default()
-        };
-        Record::begin(self.telemetry, labels, self.info.client, self.info.callee.port())
+        Record::outbound(self.telemetry, &self.info.callee, self.info.client)
     }
 
     fn zone_of(&self, endpoint: SocketAddr) -> Option<String> {

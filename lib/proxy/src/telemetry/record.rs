@@ -21,7 +21,7 @@ use tombolo_traffic::telemetry::{AccessLog, Telemetry as Settings};
 
 use super::ledger::Ticket;
 use super::{JudgedCall, Telemetry};
-use crate::callee::UNKNOWN;
+use crate::callee::{Callee, UNKNOWN};
 use crate::codec::body::CopyError;
 use crate::codec::h1::body::MalformedBody;
 use crate::codec::message::{Frame, Headers, Length, REASON_HEADER, RequestHead, ResponseHead};
@@ -117,6 +117,15 @@ impl Admission {
 }
 
 impl<'t> Record<'t> {
+    /// Begins the record of a call from `client` to `callee`.
+    pub(crate) fn outbound(telemetry: &'t Telemetry, callee: &Callee, client: SocketAddr) -> Self {
+        let labels = Labels {
+            service: callee.service().map(|id| id.service.clone()),
+            ..Labels::default()
+        };
+        Self::begin(telemetry, labels, client, callee.port())
+    }
+
     /// Counts the record as that of a request, notes the head as the client sent it, and continues its trace.
     pub(crate) fn count_request(&mut self, head: &mut RequestHead, settings: Option<&Settings>) {
         self.is_counted = true;

@@ -65,10 +65,7 @@ impl Upstream {
         let mut pods = self.await_gateway(gateway).await?;
         pods.shuffle(&mut self.process.rng());
 
-        let attempt = |address| Attempt::Endpoint {
-            address,
-            peer: peer.clone(),
-        };
+        let attempt = |address| peer.at(address);
         Ok(pods.into_iter().take(ATTEMPTS_MAX).map(attempt).collect())
     }
 

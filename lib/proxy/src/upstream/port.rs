@@ -217,10 +217,7 @@ impl Port {
 }
 
 fn spans_clusters(backends: &Backends) -> bool {
-    let clusters = || {
-        let candidates = backends.plan.tiers.iter().flat_map(|tier| &tier.candidates);
-        candidates.map(|one| &one.cluster)
-    };
+    let clusters = || backends.plan.candidates().map(|one| &one.cluster);
     clusters().min() != clusters().max()
 }
 

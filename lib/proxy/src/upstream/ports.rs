@@ -413,7 +413,7 @@ fn spill_of(usual: &Plan, ejected: &Members) -> Option<Spill> {
 /// The pods of this cluster for which a policy disables mTLS.
 fn pods_without_mtls(view: View<'_>, id: &PortId, backends: &Backends) -> BTreeSet<SocketAddr> {
     let snapshot = view.snapshot;
-    let candidates = backends.plan.tiers.iter().flat_map(|tier| &tier.candidates);
+    let candidates = backends.plan.candidates();
     let own = candidates.filter(|one| one.cluster == snapshot.cluster);
     let pods = own.map(|pod| SocketAddr::new(pod.endpoint.address, pod.port));
     let is_plain = |pod: &SocketAddr| {

@@ -162,6 +162,14 @@ pub struct EgressTarget {
     pub(crate) is_tls: bool,
 }
 
+impl Peer {
+    /// An attempt to reach this peer at `address`.
+    pub(crate) fn at(&self, address: SocketAddr) -> Attempt {
+        let peer = self.clone();
+        Attempt::Endpoint { address, peer }
+    }
+}
+
 impl Attempt {
     /// The address that the attempt connects to. None for other clusters.
     pub(crate) fn address(&self) -> Option<SocketAddr> {

@@ -2,7 +2,7 @@
 
 use tombolo_traffic::Request;
 
-use crate::codec::message::RequestHead;
+use crate::codec::message::{RequestHead, folded};
 use crate::http::HeaderChange;
 use crate::http::answer::LocalResponse;
 
@@ -50,17 +50,10 @@ impl Changes {
 
     pub(crate) fn apply(&self, head: &mut RequestHead) {
         // CGI and its relatives read `_` as `-`.
-        let plain = |byte: &u8| {
-            if *byte == b'_' {
-                b'-'
-            } else {
-                byte.to_ascii_lowercase()
-            }
-        };
 
         for removed in &self.removed {
             head.headers
-                .retain(|name| !name.iter().map(plain).eq(removed.as_bytes().iter().map(plain)));
+                .retain(|name| !folded(name).eq(folded(removed.as_bytes())));
         }
         self.request
             .iter()

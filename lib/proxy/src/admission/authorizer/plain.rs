@@ -21,11 +21,7 @@ pub(super) fn question(check: &HttpCheck, request: &RequestHead, client: IpAddr)
     let mut headers = request.headers.clone();
     headers.retain(|name| !is_own(name) && !name.eq_ignore_ascii_case(b"expect"));
 
-    let cookies = request
-        .headers
-        .iter()
-        .filter(|(name, _)| name.eq_ignore_ascii_case(b"cookie"));
-    let cookies: Vec<&[u8]> = cookies.map(|(_, value)| value).collect();
+    let cookies: Vec<&[u8]> = request.headers.values("cookie").collect();
     if cookies.len() > 1 {
         headers.set("cookie", cookies.join(&b"; "[..]));
     }

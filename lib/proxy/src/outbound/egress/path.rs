@@ -123,10 +123,7 @@ impl Outside<'_> {
                 let mut addresses = upstream.addresses_of_servers(&servers, Some(self.to.ip())).await;
                 addresses.shuffle(&mut upstream.process.rng());
 
-                let attempt = |address| Attempt::Endpoint {
-                    address,
-                    peer: fallback.peer.clone(),
-                };
+                let attempt = |address| fallback.peer.at(address);
                 let route = route(addresses.into_iter().map(attempt).collect());
                 upstream.connect_to_host(&route, &fallback, |_| true).await
             }

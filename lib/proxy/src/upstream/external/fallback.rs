@@ -46,10 +46,7 @@ impl Upstream {
 
             let is_new =
                 |address: &SocketAddr| route.attempts.iter().all(|one| one.address() != Some(*address));
-            let attempt = |address| Attempt::Endpoint {
-                address,
-                peer: fallback.peer.clone(),
-            };
+            let attempt = |address| fallback.peer.at(address);
 
             let other = Route {
                 attempts: found.filter(is_new).filter(&allows).map(attempt).collect(),
