@@ -292,7 +292,10 @@ mod tests {
             let documents: Vec<&str> = service.as_deref().into_iter().chain([EXPORT]).collect();
             let view = view(&documents);
             assert_eq!(view.validity[&key()], *expected, "{service:?}");
-            assert_eq!(view.exports.len(), usize::from(expected.is_valid()));
+            assert_eq!(
+                view.exports.len(),
+                usize::from(expected == ExportValidity::Service)
+            );
         }
     }
 

@@ -12,17 +12,6 @@ use crate::model::locality::Locality;
 use crate::model::name::ClusterId;
 use crate::model::snapshot::{LocalExport, Scope, Snapshot};
 
-/// Why there is no plan.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NoLocal {
-    /// The export has no such port.
-    #[error("not exported: the service does not export this port; see its ServiceExport and Service ports")]
-    PortNotExported,
-    /// No endpoint serves the exported port.
-    #[error("no endpoint: no ready endpoint serves this port; see the Service's EndpointSlices")]
-    NoEndpoint,
-}
-
 /// The port that a flow asks for, and the place of the gateway.
 #[derive(Debug, Clone, Copy)]
 pub struct LocalRequest<'a> {
@@ -38,22 +27,20 @@ pub struct LocalRequest<'a> {
 
 /// The plan for flows from other clusters to a port of `export`. Its tiers are those of [`crate::balance::select`], for this cluster alone.
 /// `ejected` is [`crate::balance::select::Signals::ejected`].
-///
-/// # Errors
-/// [`NoLocal`] distinguishes a port that is not exported from a port without endpoints.
+/// None if the port is not exported or has no endpoint.
 pub fn plan(
     snapshot: &Snapshot,
     export: &LocalExport,
     request: LocalRequest<'_>,
     ejected: &BTreeSet<(ClusterId, IpAddr, u16)>,
-) -> Result<Plan, NoLocal> {
+) -> Option<Plan> {
     let LocalRequest {
         protocol,
         port,
         family,
         from,
     } = request;
-    let exported = export.spec.port(protocol, port).ok_or(NoLocal::PortNotExported)?;
+    let exported = export.spec.port(protocol, port)?;
     let slices = export
         .slices
         .iter()
@@ -76,11 +63,7 @@ pub fn plan(
         pools.add(rank, candidate, is_ejected);
     }
     let plan = pools.into_plan(protocol, Vec::new());
-    if plan.is_empty() {
-        Err(NoLocal::NoEndpoint)
-    } else {
-        Ok(plan)
-    }
+    (!plan.is_empty()).then_some(plan)
 }
 
 #[cfg(test)]

@@ -76,14 +76,6 @@ pub enum ExportValidity {
     DeniedNamespace,
 }
 
-impl ExportValidity {
-    /// Whether the Service can be exported.
-    #[must_use]
-    pub fn is_valid(&self) -> bool {
-        *self == Self::Service
-    }
-}
-
 /// The state of publishing an export to the brokers.
 ///
 /// It covers the declaration of the export, not its endpoints. Endpoints change so often that the condition would have to be

@@ -39,7 +39,7 @@ fn drawn(
     ejected: &[&str],
     client: Option<IpAddr>,
     seed: u64,
-) -> Result<Vec<String>, NoLocal> {
+) -> Option<Vec<String>> {
     let world = World::new();
     let ejected = ejected
         .iter()
@@ -53,10 +53,12 @@ fn drawn(
         client,
     };
     let drawn = draw(&plan.tiers, flow, &mut StdRng::seed_from_u64(seed));
-    Ok(drawn
-        .iter()
-        .map(|candidate| format!("{}:{}", candidate.endpoint.address, candidate.port))
-        .collect())
+    Some(
+        drawn
+            .iter()
+            .map(|candidate| format!("{}:{}", candidate.endpoint.address, candidate.port))
+            .collect(),
+    )
 }
 
 fn picked(
@@ -64,7 +66,7 @@ fn picked(
     request: LocalRequest<'_>,
     ejected: &[&str],
     seed: u64,
-) -> Result<Vec<String>, NoLocal> {
+) -> Option<Vec<String>> {
     drawn(export, request, ejected, None, seed)
 }
 
@@ -95,7 +97,7 @@ fn endpoints_in_the_gateways_zone_come_first_and_terminating_ones_last() {
         let order = picked(&export, request(&gateway("eu-1"), 80), &[], seed);
         assert_eq!(
             order,
-            Ok(vec![
+            Some(vec![
                 "10.0.0.2:8080".into(),
                 "10.0.0.1:8080".into(),
                 "10.0.0.3:8080".into()
@@ -110,7 +112,7 @@ fn endpoints_in_the_gateways_zone_come_first_and_terminating_ones_last() {
 fn ejected_endpoints_are_tried_last() {
     let export = export(vec![endpoint("10.0.0.1", "eu-2"), endpoint("10.0.0.2", "eu-1")]);
     let order = picked(&export, request(&gateway("eu-1"), 80), &["10.0.0.2"], 1);
-    assert_eq!(order, Ok(vec!["10.0.0.1:8080".into(), "10.0.0.2:8080".into()]));
+    assert_eq!(order, Some(vec!["10.0.0.1:8080".into(), "10.0.0.2:8080".into()]));
     let order = picked(
         &export,
         request(&gateway("eu-1"), 80),
@@ -146,24 +148,18 @@ fn only_exported_ports_are_served() {
     let with = export(vec![endpoint("10.0.0.1", "")]);
     let without = export(Vec::new());
     let from = gateway("");
-    assert_eq!(
-        picked(&with, request(&from, 8080), &[], 1),
-        Err(NoLocal::PortNotExported)
-    );
+    assert_eq!(picked(&with, request(&from, 8080), &[], 1), None);
     let udp = LocalRequest {
         protocol: Protocol::Udp,
         ..request(&from, 80)
     };
-    assert_eq!(picked(&with, udp, &[], 1), Err(NoLocal::PortNotExported));
-    assert_eq!(
-        picked(&without, request(&from, 80), &[], 1),
-        Err(NoLocal::NoEndpoint)
-    );
+    assert_eq!(picked(&with, udp, &[], 1), None);
+    assert_eq!(picked(&without, request(&from, 80), &[], 1), None);
     let v6 = LocalRequest {
         family: Some(IpFamily::V6),
         ..request(&from, 80)
     };
-    assert_eq!(picked(&with, v6, &[], 1), Err(NoLocal::NoEndpoint));
+    assert_eq!(picked(&with, v6, &[], 1), None);
 }
 
 #[test]
