@@ -24,7 +24,6 @@ use crate::outbound::Outbound;
 use crate::outbound::own::{self, OWN_CLIENT};
 use crate::process::Process;
 use crate::stream::send;
-use crate::upstream::backends::Side;
 use crate::upstream::{Attempt, Route, Upstream, View};
 
 /// Attempts to send the report to the agent. With [`Backoff::default`] they take two minutes, and an agent

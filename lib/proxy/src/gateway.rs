@@ -24,7 +24,7 @@ use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::places::Target;
 use tombolo_clusterset::model::pod_name::PodName;
 use tombolo_clusterset::model::policy::balances_requests;
-use tombolo_clusterset::model::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::{Scope, Snapshot};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
@@ -493,13 +493,8 @@ impl Gateway {
             self.upstream
                 .attempts(view, id, target, affinity_key(caller.address.ip(), identity))?;
 
-        let has_detour = || {
-            snapshot
-                .imports
-                .get(&id.service)
-                .is_some_and(|import| import.has_detour)
-        };
-        if matches!(destination, Destination::Import { own_last: true }) && !has_detour() {
+        let has_kube_proxy = matches!(destination, Destination::Import { own_last: true });
+        if has_kube_proxy && !has_detour(snapshot, id) {
             attempts.sort_by_key(|attempt| attempt.cluster().is_none());
         }
 
@@ -528,6 +523,11 @@ fn new_route(client: &Client, caller: &FlowCaller, callee: Callee, attempts: Vec
         },
         ..Route::new(callee, caller.address, attempts)
     })
+}
+
+fn has_detour(snapshot: &Snapshot, id: &PortId) -> bool {
+    let import = snapshot.imports.get(&id.service);
+    import.is_some_and(|import| import.has_detour)
 }
 
 #[cfg(test)]

@@ -42,7 +42,6 @@ use crate::http::{self, Downstream, Role};
 use crate::listen::Listeners;
 pub use crate::policies::Workload;
 use crate::telemetry::{Direction, End, FlowError, FlowRecord};
-use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::refusal::{RefusalProbe, Subject};
 use crate::upstream::{

@@ -110,7 +110,7 @@ pub(super) async fn serve(edge: &Edge, stream: Stream, connection: &Connection) 
 async fn accept(upstream: &Upstream, stream: Stream) -> io::Result<(Stream, SpiffeId, RequestHead)> {
     let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
     let (incoming, session) = mtls::accept(&upstream.process.identity, start, |_| false).await?;
-    let is_own_call = session.origin == Origin::Peer && session.content == Content::Connection;
+    let is_own_call = session.mode.origin == Origin::Peer && session.mode.content == Content::Connection;
     let caller = session.caller.filter(|_| is_own_call);
     let caller = caller.ok_or_else(|| io::Error::other("only a workload may call, and only for itself"))?;
 

@@ -22,6 +22,7 @@ use tombolo_observability::call::{Cause, Labels};
 use tombolo_tunnel::when_woken;
 
 use super::endpoint_rules::{EndpointRules, FlowCaller, Parties};
+use super::has_detour;
 use crate::callee::PortId;
 use crate::changes::Subscription;
 use crate::codec::Version;
@@ -31,7 +32,6 @@ use crate::http::{
 };
 use crate::stream::revocable;
 use crate::telemetry::{End, EndpointLabels, ErrorKind, FlowError, FlowRecord, Record};
-use crate::upstream::backends::Side;
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::{Attempt, Backend, BackendConnection, NoRoute, Route, Upstream, View};
 
@@ -150,11 +150,8 @@ impl Requests {
             return false;
         };
 
-        snapshot.imports.get(&self.port.service).is_some_and(|import| {
-            let port = import.port(self.port.protocol, self.port.port);
-            port.is_some_and(|port| {
-                import.bypasses_gateway(port, &snapshot.cluster, self.upstream.local_first)
-            })
+        self.port.find(&snapshot).is_some_and(|(import, port)| {
+            import.bypasses_gateway(port, &snapshot.cluster, self.upstream.local_first)
         })
     }
 }
@@ -265,15 +262,9 @@ impl RequestHandler {
         let view = View::of_imports(snapshot, None);
 
         let port = requests.upstream.port(view, &requests.port)?;
-        let has_detour = || {
-            snapshot
-                .imports
-                .get(&requests.port.service)
-                .is_some_and(|import| import.has_detour)
-        };
 
         let mut target = Target::new(&self.session, head, None, port, None);
-        target.leaves_cluster = requests.has_kube_proxy && !has_detour();
+        target.leaves_cluster = requests.has_kube_proxy && !has_detour(snapshot, &requests.port);
         Ok(target)
     }
 

@@ -136,17 +136,17 @@ impl Caller {
     /// The handshake of `session` `began` at that time.
     fn of_session(process: &Process, session: mtls::Session, began: Instant) -> Self {
         let id = session.caller.as_ref();
-        let is_forwarded = session.origin == Origin::Forwarded;
+        let is_forwarded = session.mode.origin == Origin::Forwarded;
         let is_remote = id.and_then(|id| id.cluster()) != Some(&process.cluster);
-        let announced = id.filter(|_| session.origin == Origin::Nested && session.is_current);
+        let announced = id.filter(|_| session.mode.origin == Origin::Nested && session.is_current);
 
         Self {
             cluster: id.and_then(|id| id.cluster().cloned()),
             name: id.map(|id| id.to_string().into()),
             peer: id.map_or(Peer::Hidden, |id| peer(id, is_forwarded, session.pod.account())),
-            origin: session.origin,
+            origin: session.mode.origin,
             trusts_gateway: is_forwarded || id.is_some_and(mtls::is_gateway),
-            content: session.content,
+            content: session.mode.content,
             rtt: (is_remote && session.is_current).then(|| process.now() - began),
             announced: announced.map(|id| Arc::new(id.clone())),
             chain: session.chain.into(),

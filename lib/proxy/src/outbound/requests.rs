@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tombolo_observability::call::Labels;
 use tombolo_traffic::model::Fault;
 
 use super::routing::Router;

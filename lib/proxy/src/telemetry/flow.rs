@@ -13,7 +13,7 @@ use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, ServiceKey, balance::moves};
 use tombolo_daemon::relay::{Event, Party};
-use tombolo_observability::call::{self, Cause, Labels};
+use tombolo_observability::call::{self, Cause};
 use tombolo_observability::series::Connection;
 use tombolo_traffic::telemetry::Telemetry as Settings;
 

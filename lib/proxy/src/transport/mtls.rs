@@ -12,7 +12,7 @@ use tombolo_trust::{CertificateDer, Permit, Role, SpiffeId, Subject};
 use tombolo_tunnel::{ClientPod, LocalIdentity, ReadAhead};
 
 use super::compat;
-use super::opening::{Content, Mode, Opening, Origin, invalid};
+use super::opening::{Mode, Opening, Origin, invalid};
 use super::reply::{Incoming, Reply};
 
 /// The protocol to sidecars (RFC 7301). An [`Opening`] follows the handshake.
@@ -115,8 +115,7 @@ pub(crate) struct Session {
     pub(crate) caller: Option<SpiffeId>,
     /// The client, if the caller is a gateway.
     pub(crate) pod: ClientPod,
-    pub(crate) origin: Origin,
-    pub(crate) content: Content,
+    pub(crate) mode: Mode,
     /// Whether the other side speaks the protocol of this release. Then the windows of streams may grow.
     pub(crate) is_current: bool,
 }
@@ -151,11 +150,8 @@ pub(crate) async fn accept(
     let mut tls = start.into_stream(identity.server_tls(permit, &protocols)).await?;
     let session = identify(&mut tls).await?;
 
-    let mode = Mode {
-        origin: session.origin,
-        content: session.content,
-    };
-    Ok((Incoming::new(tls, Reply::of(mode, session.is_current)), session))
+    let reply = Reply::of(session.mode, session.is_current);
+    Ok((Incoming::new(tls, reply), session))
 }
 
 /// Reads the opening after the handshake, and checks that the other side may send it.
@@ -178,8 +174,7 @@ pub(super) async fn identify(session: &mut server::TlsStream<ReadAhead<Stream>>)
         chain,
         caller: opening.caller.or(peer),
         pod: opening.pod,
-        origin: opening.mode.origin,
-        content: opening.mode.content,
+        mode: opening.mode,
         is_current,
     })
 }

@@ -76,11 +76,11 @@ pub(crate) async fn accept(
 
     let mut tls = acceptor.accept(ReadAhead::new(connection)).await?;
     let mut session = mtls::identify(&mut tls).await?;
-    if session.content == Content::ConfirmedConnection {
+    if session.mode.content == Content::ConfirmedConnection {
         return Err(invalid("only the gateway gets a confirmation"));
     }
 
-    session.origin = Origin::Nested;
+    session.mode.origin = Origin::Nested;
     Ok((stream(tls.into()), session))
 }
 

@@ -15,7 +15,6 @@ use tombolo_clusterset::operations::open_call::{Closure, OpenCall, Standing};
 use tombolo_daemon::seam::clock::at;
 use tombolo_wire::local::Need;
 
-use super::backends::Side;
 use super::port::Port;
 use super::{Placement, Upstream, View};
 use crate::callee::PortId;

@@ -20,7 +20,6 @@ use tombolo_clusterset::model::places::Target;
 use tombolo_clusterset::model::snapshot::{Scope, Snapshot};
 
 use self::spares::Spares;
-use super::backends::Side;
 use super::{Attempt, BackendConnection, Route, Upstream, View};
 use crate::callee::{Callee, PortId};
 use crate::telemetry::FlowError;

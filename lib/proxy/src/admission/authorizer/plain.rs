@@ -9,7 +9,7 @@ use tombolo_traffic::access::HttpCheck;
 use tombolo_wire::authorizer::AppendAction;
 
 use super::decision::{Changes, Decision, is_framing};
-use crate::codec::message::{Headers, Length, RequestHead, ResponseHead};
+use crate::codec::message::{Headers, RequestHead, ResponseHead};
 use crate::http::HeaderChange;
 use crate::http::answer;
 

@@ -11,9 +11,7 @@ use super::Outside;
 use crate::callee::Callee;
 use crate::telemetry::{ErrorKind, FlowError};
 use crate::upstream::called::{Binding, Called};
-use crate::upstream::{
-    Attempt, BackendConnection, Fallback, NoRoute, Peer, Route, egress_gateway, server_peer,
-};
+use crate::upstream::{BackendConnection, Fallback, NoRoute, Peer, Route, egress_gateway, server_peer};
 
 /// Where a connection goes. Calls with equal paths can use the same connection.
 #[derive(Debug, Clone)]

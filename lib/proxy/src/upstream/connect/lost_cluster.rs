@@ -42,15 +42,14 @@ pub(super) fn alternative(
 }
 
 fn has_alternative(snapshot: &Snapshot, links: &Links, port: &PortId, silent: &ClusterId) -> bool {
-    let Some(import) = snapshot.service(port.scope, &port.service) else {
+    let Some((import, port)) = port.find(snapshot) else {
         return false;
     };
 
     // The client of a headless service has chosen its pod.
-    let is_balanced = import.spec.service_type != ServiceType::Headless;
-    let Some(port) = import.port(port.protocol, port.port).filter(|_| is_balanced) else {
+    if import.spec.service_type == ServiceType::Headless {
         return false;
-    };
+    }
 
     let here = &snapshot.cluster;
     let is_reachable = |cluster: &ClusterId| {

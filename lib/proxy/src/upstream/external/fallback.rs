@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::telemetry::FlowError;
-use crate::upstream::{Attempt, BackendConnection, Fallback, Route, Upstream};
+use crate::upstream::{BackendConnection, Fallback, Route, Upstream};
 
 /// After this time without a connection, the other addresses are tried too. A lost SYN is sent again then
 /// (RFC 6298 §2.1).
