@@ -294,7 +294,7 @@ mod tests {
             assert_eq!(view.validity[&key()], *expected, "{service:?}");
             assert_eq!(
                 view.exports.len(),
-                usize::from(expected == ExportValidity::Service)
+                usize::from(*expected == ExportValidity::Service)
             );
         }
     }

@@ -199,6 +199,7 @@ async fn copy_between_connections(
         return End::ResetByLocal(error.to_string());
     }
 
+    // Data in the socket's buffer must still be delivered.
     set_reset_on_drop(&client, false);
     set_reset_on_drop(&backend, false);
     End::Completed

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::capacity::{Capacity, REPLICAS_MAX};
-use crate::model::endpoint::Endpoint;
-use crate::model::endpoint::{EndpointSlice, IpFamily, Protocol, ready_pods};
+use crate::model::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol, ready_pods};
 use crate::model::loss_policy::LossPolicy;
 use crate::model::name::{ClusterId, ServiceKey};
 

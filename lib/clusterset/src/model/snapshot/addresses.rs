@@ -125,9 +125,9 @@ fn add_service(own: &ClusterId, service: &Import, found: &mut BTreeMap<IpAddr, K
     for ip in &service.ips {
         add(found, service, *ip, !with_sidecar.is_empty());
     }
-    with_sidecar
-        .into_iter()
-        .for_each(|pod| add(found, service, pod, true));
+    for pod in with_sidecar {
+        add(found, service, pod, true);
+    }
     for stand_in in service
         .clusters
         .values()

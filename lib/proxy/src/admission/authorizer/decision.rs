@@ -50,7 +50,6 @@ impl Changes {
 
     pub(crate) fn apply(&self, head: &mut RequestHead) {
         // CGI and its relatives read `_` as `-`.
-
         for removed in &self.removed {
             head.headers
                 .retain(|name| !folded(name).eq(folded(removed.as_bytes())));
