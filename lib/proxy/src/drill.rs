@@ -23,7 +23,7 @@ use crate::gateway::Gateway;
 use crate::outbound::Outbound;
 use crate::outbound::own::{self, OWN_CLIENT};
 use crate::process::Process;
-use crate::upstream::backends::Side;
+use crate::stream::send;
 use crate::upstream::{Attempt, Route, Upstream, View};
 
 /// Attempts to send the report to the agent. With [`Backoff::default`] they take two minutes, and an agent
@@ -315,15 +315,9 @@ async fn send_over_new_connection(
     path: Option<&str>,
     host: &str,
 ) -> Result<ClusterId, String> {
-    let view = View {
-        snapshot: &upstream
-            .process
-            .snapshots
-            .current()
-            .ok_or("there is no snapshot yet")?,
-        side: Side::Import,
-        policies: None,
-    };
+    let snapshot = upstream.process.snapshots.current();
+    let snapshot = snapshot.ok_or("there is no snapshot yet")?;
+    let view = View::of_imports(&snapshot, None);
     let current = upstream.port(view, &port).map_err(|error| error.to_string())?;
     let mut attempts = upstream.balance(&current, None, OWN_CLIENT.ip());
 
@@ -363,11 +357,9 @@ async fn exchange(
         return stream.shutdown().await.map_err(io);
     };
 
-    stream
-        .write_all(plan::http_request(path, host).as_bytes())
-        .await
-        .map_err(io)?;
-    stream.flush().await.map_err(io)?;
+    let request = plan::http_request(path, host);
+    send(&mut stream, request.as_bytes()).await.map_err(io)?;
+
     let mut received = Vec::new();
 
     loop {

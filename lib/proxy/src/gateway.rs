@@ -24,7 +24,7 @@ use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::places::Target;
 use tombolo_clusterset::model::pod_name::PodName;
 use tombolo_clusterset::model::policy::balances_requests;
-use tombolo_clusterset::model::snapshot::Scope;
+use tombolo_clusterset::model::snapshot::{Scope, Snapshot};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
@@ -359,8 +359,7 @@ impl Gateway {
     /// gateway reads no requests there.
     fn wait_for_requests(&self, id: &PortId) -> Option<Duration> {
         let snapshot = self.upstream.process.snapshots.current()?;
-        let import = snapshot.service(id.scope, &id.service)?;
-        let port = import.port(id.protocol, id.port)?;
+        let (import, port) = id.find(&snapshot)?;
 
         let wait = if app_protocol(port) == AppProtocol::Http {
             PATIENCE
@@ -425,12 +424,9 @@ impl Gateway {
 
     fn is_http(&self, id: &PortId) -> bool {
         let snapshot = self.upstream.process.snapshots.current();
-        let service = snapshot
-            .as_ref()
-            .and_then(|snapshot| snapshot.service(id.scope, &id.service));
-        let port = service.and_then(|service| service.port(id.protocol, id.port));
+        let found = snapshot.as_ref().and_then(|snapshot| id.find(snapshot));
 
-        id.protocol == Protocol::Tcp && port.is_some_and(|port| app_protocol(port) == AppProtocol::Http)
+        id.protocol == Protocol::Tcp && found.is_some_and(|(_, port)| app_protocol(port) == AppProtocol::Http)
     }
 
     fn identify_caller(&self, client: &Client, address: SocketAddr) -> FlowCaller {
@@ -497,13 +493,8 @@ impl Gateway {
             self.upstream
                 .attempts(view, id, target, affinity_key(caller.address.ip(), identity))?;
 
-        let has_detour = || {
-            snapshot
-                .imports
-                .get(&id.service)
-                .is_some_and(|import| import.has_detour)
-        };
-        if matches!(destination, Destination::Import { own_last: true }) && !has_detour() {
+        let has_kube_proxy = matches!(destination, Destination::Import { own_last: true });
+        if has_kube_proxy && !has_detour(snapshot, id) {
             attempts.sort_by_key(|attempt| attempt.cluster().is_none());
         }
 
@@ -532,6 +523,11 @@ fn new_route(client: &Client, caller: &FlowCaller, callee: Callee, attempts: Vec
         },
         ..Route::new(callee, caller.address, attempts)
     })
+}
+
+fn has_detour(snapshot: &Snapshot, id: &PortId) -> bool {
+    let import = snapshot.imports.get(&id.service);
+    import.is_some_and(|import| import.has_detour)
 }
 
 #[cfg(test)]

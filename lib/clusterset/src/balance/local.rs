@@ -12,17 +12,6 @@ use crate::model::locality::Locality;
 use crate::model::name::ClusterId;
 use crate::model::snapshot::{LocalExport, Scope, Snapshot};
 
-/// Why there is no plan.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NoLocal {
-    /// The export has no such port.
-    #[error("not exported: the service does not export this port; see its ServiceExport and Service ports")]
-    PortNotExported,
-    /// No endpoint serves the exported port.
-    #[error("no endpoint: no ready endpoint serves this port; see the Service's EndpointSlices")]
-    NoEndpoint,
-}
-
 /// The port that a flow asks for, and the place of the gateway.
 #[derive(Debug, Clone, Copy)]
 pub struct LocalRequest<'a> {
@@ -38,34 +27,25 @@ pub struct LocalRequest<'a> {
 
 /// The plan for flows from other clusters to a port of `export`. Its tiers are those of [`crate::balance::select`], for this cluster alone.
 /// `ejected` is [`crate::balance::select::Signals::ejected`].
-///
-/// # Errors
-/// [`NoLocal`] distinguishes a port that is not exported from a port without endpoints.
+/// None if the port is not exported or has no endpoint.
 pub fn plan(
     snapshot: &Snapshot,
     export: &LocalExport,
     request: LocalRequest<'_>,
     ejected: &BTreeSet<(ClusterId, IpAddr, u16)>,
-) -> Result<Plan, NoLocal> {
+) -> Option<Plan> {
     let LocalRequest {
         protocol,
         port,
         family,
         from,
     } = request;
-    let exported = export
-        .spec
-        .ports
-        .iter()
-        .find(|own| own.protocol == protocol && own.port == port)
-        .ok_or(NoLocal::PortNotExported)?;
+    let exported = export.spec.port(protocol, port)?;
     let slices = export
         .slices
         .iter()
         .filter(|slice| family.is_none_or(|family| family == slice.family));
-    let serving = slices.filter_map(|slice| Some((slice, slice.port(&exported.name, protocol)?)));
-    let endpoints =
-        serving.flat_map(|(slice, number)| slice.endpoints.iter().map(move |endpoint| (endpoint, number)));
+    let endpoints = slices.flat_map(|slice| exported.endpoints_in(slice));
     let preference = Preference::of(Scope::Clusterset, &export.spec);
     let mut pools = Pools::new(preference, true);
     for ((address, number), endpoint) in each_once(endpoints) {
@@ -83,11 +63,7 @@ pub fn plan(
         pools.add(rank, candidate, is_ejected);
     }
     let plan = pools.into_plan(protocol, Vec::new());
-    if plan.is_empty() {
-        Err(NoLocal::NoEndpoint)
-    } else {
-        Ok(plan)
-    }
+    (!plan.is_empty()).then_some(plan)
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ impl Headers {
         self.fields.len()
     }
 
-    fn values<'h>(&'h self, name: &str) -> impl Iterator<Item = &'h [u8]> {
+    pub(crate) fn values<'h>(&'h self, name: &str) -> impl Iterator<Item = &'h [u8]> {
         let named = self
             .fields
             .iter()
@@ -206,9 +206,10 @@ impl Headers {
 }
 
 /// How long a body is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Length {
     /// There is no body.
+    #[default]
     Empty,
     /// So many bytes.
     Known(u64),
@@ -216,8 +217,18 @@ pub(crate) enum Length {
     Unknown,
 }
 
+impl Length {
+    /// The length of a body with so many bytes.
+    pub(crate) fn of(bytes: u64) -> Self {
+        match bytes {
+            0 => Self::Empty,
+            bytes => Self::Known(bytes),
+        }
+    }
+}
+
 /// The head of a request.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct RequestHead {
     pub(crate) method: Bytes,
     /// Scheme and authority of an absolute target, such as `http://host`. Empty otherwise.
@@ -248,17 +259,8 @@ impl RequestHead {
     pub(crate) fn placeholder() -> Self {
         Self {
             method: "OPTIONS".into(),
-            prefix: Bytes::new(),
-            is_https: false,
-            is_secure: false,
             path: "*".into(),
-            raw_path: None,
-            authority: Bytes::new(),
-            headers: Headers::default(),
-            length: Length::Empty,
-            upgrade: None,
-            accepts_trailers: false,
-            expects_continue: false,
+            ..Self::default()
         }
     }
 
@@ -413,10 +415,7 @@ impl ResponseHead {
             status,
             reason: Bytes::new(),
             headers,
-            length: match length {
-                0 => Length::Empty,
-                length => Length::Known(length as u64),
-            },
+            length: Length::of(length as u64),
             upgrade: None,
         }
     }
@@ -432,6 +431,14 @@ pub(crate) enum Frame {
     Data(Bytes),
     /// Headers after the body. They are the last part.
     Trailers(Headers),
+}
+
+/// A header name in lower case and with `-` for `_`. Some servers do not tell such names apart.
+pub(crate) fn folded(name: &[u8]) -> impl Iterator<Item = u8> {
+    name.iter().map(|byte| match byte {
+        b'_' => b'-',
+        _ => byte.to_ascii_lowercase(),
+    })
 }
 
 #[cfg(test)]

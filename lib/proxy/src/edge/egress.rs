@@ -30,7 +30,7 @@ use crate::codec::h1::head::{self, Search, take_request, write_response};
 use crate::codec::message::{REASON_HEADER, RequestHead};
 use crate::flow::{self, detect::HELLO_TIMEOUT};
 use crate::http::answer;
-use crate::stream::rewound;
+use crate::stream::{rewound, send};
 use crate::telemetry::{Direction, ErrorKind, FlowError, FlowRecord};
 use crate::transport::mtls;
 use crate::transport::opening::{Content, Origin};
@@ -110,7 +110,7 @@ pub(super) async fn serve(edge: &Edge, stream: Stream, connection: &Connection) 
 async fn accept(upstream: &Upstream, stream: Stream) -> io::Result<(Stream, SpiffeId, RequestHead)> {
     let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
     let (incoming, session) = mtls::accept(&upstream.process.identity, start, |_| false).await?;
-    let is_own_call = session.origin == Origin::Peer && session.content == Content::Connection;
+    let is_own_call = session.mode.origin == Origin::Peer && session.mode.content == Content::Connection;
     let caller = session.caller.filter(|_| is_own_call);
     let caller = caller.ok_or_else(|| io::Error::other("only a workload may call, and only for itself"))?;
 
@@ -258,10 +258,7 @@ async fn plan_attempts(
 
     addresses.shuffle(&mut upstream.process.rng());
     let peer = server_of(exit);
-    let attempt = |address| Attempt::Endpoint {
-        address,
-        peer: peer.clone(),
-    };
+    let attempt = |address| peer.at(address);
     Ok(addresses.into_iter().take(ATTEMPTS_MAX).map(attempt).collect())
 }
 
@@ -288,12 +285,7 @@ async fn refuse(mut stream: Stream, refusal: Refusal) -> Result<(), FlowError> {
         .headers
         .set(REASON_HEADER, reason.replace(char::is_control, " "));
 
-    let last = head::Connection {
-        keeps_alive: false,
-        is_old: false,
-        is_chunked: false,
-    };
-    write_response(&answer.head, last, &mut bytes);
+    write_response(&answer.head, head::Connection::default(), &mut bytes);
 
     let sent = async {
         send(&mut stream, &bytes).await?;
@@ -302,9 +294,4 @@ async fn refuse(mut stream: Stream, refusal: Refusal) -> Result<(), FlowError> {
     };
 
     sent.await.map_err(|_| FlowError::abandoned())
-}
-
-async fn send(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
-    stream.write_all(bytes).await?;
-    stream.flush().await
 }

@@ -13,7 +13,7 @@ use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, ServiceKey, balance::moves};
 use tombolo_daemon::relay::{Event, Party};
-use tombolo_observability::call::{self, Cause, Labels};
+use tombolo_observability::call::{self, Cause};
 use tombolo_observability::series::Connection;
 use tombolo_traffic::telemetry::Telemetry as Settings;
 
@@ -449,11 +449,7 @@ impl<'t> FlowRecord<'t> {
     }
 
     fn outbound(&self) -> Record<'t> {
-        let labels = Labels {
-            service: self.info.callee.service().map(|id| id.service.clone()),
-            ..Labels::default()
-        };
-        Record::begin(self.telemetry, labels, self.info.client, self.info.callee.port())
+        Record::outbound(self.telemetry, &self.info.callee, self.info.client)
     }
 
     fn zone_of(&self, endpoint: SocketAddr) -> Option<String> {

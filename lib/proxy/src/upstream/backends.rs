@@ -262,8 +262,7 @@ fn imported<'s>(
     cluster: &ClusterId,
     address: IpAddr,
 ) -> Option<(&'s Endpoint, u16)> {
-    let import = snapshot.service(port.scope, &port.service)?;
-    let service_port = import.port(port.protocol, port.port)?;
+    let (import, service_port) = port.find(snapshot)?;
     let mut endpoints = import.clusters.get(cluster)?.endpoints(service_port, None);
     endpoints.find(|(endpoint, _)| endpoint.address == address && endpoint.readiness != Readiness::NotReady)
 }
@@ -271,14 +270,11 @@ fn imported<'s>(
 /// The same for a service that this cluster exports.
 fn exported<'s>(snapshot: &'s Snapshot, port: &PortId, address: IpAddr) -> Option<(&'s Endpoint, u16)> {
     let export = snapshot.exports.get(&port.service)?;
-    let mut ports = export.spec.ports.iter();
-    let service_port = ports.find(|own| own.protocol == port.protocol && own.port == port.port)?;
+    let service_port = export.spec.port(port.protocol, port.port)?;
 
-    export.slices.iter().find_map(|slice| {
-        let mut endpoints = slice.endpoints.iter();
-        let endpoint = endpoints.find(|endpoint| endpoint.address == address)?;
-        Some((endpoint, slice.port(&service_port.name, port.protocol)?))
-    })
+    let slices = export.slices.iter();
+    let mut endpoints = slices.flat_map(|slice| service_port.endpoints_in(slice));
+    endpoints.find(|(endpoint, _)| endpoint.address == address)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use rand::seq::SliceRandom;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 use tombolo_clusterset::model::endpoint::Readiness;
 use tombolo_clusterset::model::snapshot::Scope;
@@ -25,7 +25,7 @@ use super::route::{Attempt, EgressTarget, NoRoute, Peer};
 use crate::codec::Version;
 use crate::codec::h1::head::{Search, take_response};
 use crate::codec::message::REASON_HEADER;
-use crate::stream::rewound;
+use crate::stream::{rewound, send};
 
 /// Asks the gateway to refuse the call unless it begins TLS. Without this header, it begins TLS if its own
 /// rules say so.
@@ -65,10 +65,7 @@ impl Upstream {
         let mut pods = self.await_gateway(gateway).await?;
         pods.shuffle(&mut self.process.rng());
 
-        let attempt = |address| Attempt::Endpoint {
-            address,
-            peer: peer.clone(),
-        };
+        let attempt = |address| peer.at(address);
         Ok(pods.into_iter().take(ATTEMPTS_MAX).map(attempt).collect())
     }
 
@@ -172,8 +169,7 @@ async fn ask(
     }
 
     request.push_str("\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    stream.flush().await?;
+    send(&mut stream, request.as_bytes()).await?;
 
     let mut input = BytesMut::new();
     let mut search = Search::default();

@@ -15,7 +15,6 @@ use tombolo_clusterset::operations::open_call::{Closure, OpenCall, Standing};
 use tombolo_daemon::seam::clock::at;
 use tombolo_wire::local::Need;
 
-use super::backends::Side;
 use super::port::Port;
 use super::{Placement, Upstream, View};
 use crate::callee::PortId;
@@ -171,11 +170,7 @@ impl Upstream {
 
     pub(crate) fn current_port(&self, snapshot: &Arc<Snapshot>, id: &PortId) -> Option<Arc<Port>> {
         let policies = (!self.process.is_gateway()).then(|| self.process.compiler.of(snapshot));
-        let view = View {
-            snapshot,
-            side: Side::Import,
-            policies: policies.as_ref(),
-        };
+        let view = View::of_imports(snapshot, policies.as_ref());
         self.port(view, id).ok()
     }
 }

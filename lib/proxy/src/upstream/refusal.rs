@@ -20,7 +20,6 @@ use tombolo_clusterset::model::places::Target;
 use tombolo_clusterset::model::snapshot::{Scope, Snapshot};
 
 use self::spares::Spares;
-use super::backends::Side;
 use super::{Attempt, BackendConnection, Route, Upstream, View};
 use crate::callee::{Callee, PortId};
 use crate::telemetry::FlowError;
@@ -211,11 +210,7 @@ impl RefusalProbe {
         match &self.subject {
             Subject::Service(scope, target) => {
                 let policies = (!process.is_gateway()).then(|| process.compiler.of(snapshot));
-                let view = View {
-                    snapshot,
-                    side: Side::Import,
-                    policies: policies.as_ref(),
-                };
+                let view = View::of_imports(snapshot, policies.as_ref());
                 self.ways_to_service(
                     view,
                     PortId::tcp(*scope, target.service.clone(), target.port),
@@ -237,8 +232,7 @@ impl RefusalProbe {
 
     fn ways_to_service(&self, view: View<'_>, id: PortId, target: &Target) -> Option<Ways> {
         let upstream = &self.upstream;
-        let service = view.snapshot.service(id.scope, &id.service)?;
-        let declared = service.port(id.protocol, id.port)?;
+        let (service, declared) = id.find(view.snapshot)?;
         // The listener of a state transfer accepts one connection, and its client may come too late for that of a probe.
         if app_protocol(declared) == AppProtocol::Http || is_extra_port(&service.spec, id.port) {
             return None;

@@ -9,7 +9,7 @@ use tombolo_traffic::access::HttpCheck;
 use tombolo_wire::authorizer::AppendAction;
 
 use super::decision::{Changes, Decision, is_framing};
-use crate::codec::message::{Headers, Length, RequestHead, ResponseHead};
+use crate::codec::message::{Headers, RequestHead, ResponseHead};
 use crate::http::HeaderChange;
 use crate::http::answer;
 
@@ -21,11 +21,7 @@ pub(super) fn question(check: &HttpCheck, request: &RequestHead, client: IpAddr)
     let mut headers = request.headers.clone();
     headers.retain(|name| !is_own(name) && !name.eq_ignore_ascii_case(b"expect"));
 
-    let cookies = request
-        .headers
-        .iter()
-        .filter(|(name, _)| name.eq_ignore_ascii_case(b"cookie"));
-    let cookies: Vec<&[u8]> = cookies.map(|(_, value)| value).collect();
+    let cookies: Vec<&[u8]> = request.headers.values("cookie").collect();
     if cookies.len() > 1 {
         headers.set("cookie", cookies.join(&b"; "[..]));
     }
@@ -49,17 +45,10 @@ pub(super) fn question(check: &HttpCheck, request: &RequestHead, client: IpAddr)
 
     RequestHead {
         method,
-        prefix: Bytes::new(),
-        is_https: false,
-        is_secure: false,
-        raw_path: None,
         path,
         authority: request.authority.clone(),
         headers,
-        length: Length::Empty,
-        upgrade: None,
-        accepts_trailers: false,
-        expects_continue: false,
+        ..RequestHead::default()
     }
 }
 

@@ -49,8 +49,8 @@ const TOO_LONG: Malformed = Malformed {
     reason: "the address is longer than 64 KiB",
 };
 
-/// What an HTTP/1 head says about its connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What an HTTP/1 head says about its connection. By default, it is HTTP/1.1 and ends after this message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Connection {
     /// Whether further messages may follow.
     pub(crate) keeps_alive: bool,
@@ -440,18 +440,15 @@ impl HeaderSummary {
             (true, Some(_)) => Err(malformed("the request has a length and chunks")),
             (true, None) if is_old => Err(malformed("HTTP/1.0 has no chunks")),
             (true, None) => Ok(Length::Unknown),
-            (false, None | Some(0)) => Ok(Length::Empty),
-            (false, Some(length)) => Ok(Length::Known(length)),
+            (false, length) => Ok(length.map_or(Length::Empty, Length::of)),
         }
     }
 
     /// The length of a response that may have a body.
     fn response_length(&self) -> Length {
         match (self.is_chunked, self.length) {
-            (true, _) => Length::Unknown,
-            (false, Some(0)) => Length::Empty,
-            (false, Some(length)) => Length::Known(length),
-            (false, None) => Length::Unknown,
+            (true, _) | (false, None) => Length::Unknown,
+            (false, Some(length)) => Length::of(length),
         }
     }
 

@@ -11,9 +11,7 @@ use super::Outside;
 use crate::callee::Callee;
 use crate::telemetry::{ErrorKind, FlowError};
 use crate::upstream::called::{Binding, Called};
-use crate::upstream::{
-    Attempt, BackendConnection, Fallback, NoRoute, Peer, Route, egress_gateway, server_peer,
-};
+use crate::upstream::{BackendConnection, Fallback, NoRoute, Peer, Route, egress_gateway, server_peer};
 
 /// Where a connection goes. Calls with equal paths can use the same connection.
 #[derive(Debug, Clone)]
@@ -123,10 +121,7 @@ impl Outside<'_> {
                 let mut addresses = upstream.addresses_of_servers(&servers, Some(self.to.ip())).await;
                 addresses.shuffle(&mut upstream.process.rng());
 
-                let attempt = |address| Attempt::Endpoint {
-                    address,
-                    peer: fallback.peer.clone(),
-                };
+                let attempt = |address| fallback.peer.at(address);
                 let route = route(addresses.into_iter().map(attempt).collect());
                 upstream.connect_to_host(&route, &fallback, |_| true).await
             }
