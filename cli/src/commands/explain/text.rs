@@ -219,6 +219,7 @@ mod tests {
                  1. 127.11.1.1:8080  west  eu-1\n  \
                another cluster: 0% of new flows\n    \
                  2. 127.12.1.1:8080  east\n  \
+               for example: first try in west; repeat in west; last retry of a policy in east\n  \
                excluded:\n    \
                  127.11.1.2  west  not ready\n\
              \n\
