@@ -202,7 +202,10 @@ pub async fn busy_channel(lab: &mut Lab) -> Result<String> {
         };
         let calls = try_join_all(callers.iter().map(|caller| caller.call(busy_load())));
         let (failed_at, calls) = tokio::try_join!(failure, calls)?;
-        lab.fleet.restart((SERVER, role)).await?;
+        if is_frozen {
+            lab.fleet.kill((SERVER, role)).await?;
+        }
+        lab.fleet.start((SERVER, role))?;
 
         let short = calls
             .iter()

@@ -33,7 +33,7 @@ enum Setup {
     Sidecar,
     /// The gateways reset connections after 2 s instead of 5 s.
     EarlyReset,
-    /// A policy retries a try after 1 s.
+    /// A policy retries a try after 2 s.
     TimeoutOfTry,
     Affinity,
     DrainedStandby,
@@ -75,7 +75,7 @@ pub async fn lost_cluster(lab: &mut Lab) -> Result<String> {
         (Setup::Gateway, true, 4.0..7.0),
         (Setup::Sidecar, false, 4.0..7.5),
         (Setup::EarlyReset, false, 1.5..4.5),
-        (Setup::TimeoutOfTry, false, 1.0..3.0),
+        (Setup::TimeoutOfTry, false, 2.0..4.0),
     ] {
         let caller = start(lab, setup).await?;
         let calls = calls_in_failure(lab, caller, is_post, None).await?;
@@ -212,7 +212,7 @@ fn waits(calls: &[Call]) -> Range<f64> {
 async fn start(lab: &mut Lab, setup: Setup) -> Result<Caller> {
     let mut spec = match setup {
         Setup::TimeoutOfTry => {
-            json!({ "timeouts": { "backendRequest": "1s" }, "retries": { "attempts": 1, "on": ["Timeout"] } })
+            json!({ "timeouts": { "backendRequest": "2s" }, "retries": { "attempts": 1, "on": ["Timeout"] } })
         }
         Setup::Affinity => {
             json!({ "loadBalancing": { "algorithm": "ConsistentHash", "hashOn": { "address": true } } })
