@@ -36,10 +36,14 @@ const SHARPNESS: i32 = 3;
 /// A client leaves its endpoint after so many failures in a row, of any client. Single errors happen everywhere.
 const KEPT_FAILURES_MAX: u32 = 3;
 
+/// An abandoned request counts as such a failure once the endpoint has served nothing for so long. Clients also cancel requests
+/// that they no longer need.
+const KEPT_SILENCE_MAX: Duration = Duration::from_secs(2);
+
 /// It leaves if other clients run so many times more requests there than the other endpoint would have.
 const KEPT_REQUESTS_FACTOR: u32 = 3;
 
-/// It leaves if the share of 4xx is so much higher than that of the other endpoint. The pod may have lost its files.
+/// It leaves if the share of 4xx is so much higher than that of another endpoint that has answered. The pod may have lost its files.
 const KEPT_REJECTIONS_GAP: f32 = 0.5;
 
 /// That share is a moving average over so many requests.
@@ -56,10 +60,20 @@ pub struct Load {
 struct Results {
     /// None before the first response.
     latency: Option<Estimate>,
-    /// The last requests that have all failed, or were abandoned.
+    /// The last requests that have all failed.
     failures: u32,
+    /// When the first request began that was abandoned after the last served one.
+    silent_since: Option<Instant>,
     /// The share of the recent requests that got a 4xx status.
     rejections: f32,
+}
+
+impl Results {
+    /// How long the endpoint has served nothing, when a request is abandoned after `wait`.
+    fn silence(&mut self, wait: Duration, now: Instant) -> Duration {
+        let began = now.checked_sub(wait).unwrap_or(now);
+        now.saturating_duration_since(*self.silent_since.get_or_insert(began))
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -102,9 +116,10 @@ impl Load {
     /// do not count, because they would move with it.
     pub(super) fn keeps_client(&self, own_requests: u32, other: &Self) -> bool {
         let own = *self.results();
+        let others = *other.results();
 
         own.failures < KEPT_FAILURES_MAX
-            && own.rejections <= other.results().rejections + KEPT_REJECTIONS_GAP
+            && (others.latency.is_none() || own.rejections <= others.rejections + KEPT_REJECTIONS_GAP)
             && self.pending().saturating_sub(own_requests) <= KEPT_REQUESTS_FACTOR * (other.pending() + 1)
     }
 
@@ -123,12 +138,11 @@ impl Load {
         let CallResult { end, wait } = result;
         let mut results = self.results();
 
-        let is_served = end.is_success() || end.is_rejection();
-        results.failures = if is_served {
-            0
-        } else {
-            results.failures.saturating_add(1)
-        };
+        if end.is_success() || end.is_rejection() {
+            (results.failures, results.silent_since) = (0, None);
+        } else if end != CallEnd::Abandoned || results.silence(wait, now) >= KEPT_SILENCE_MAX {
+            results.failures = results.failures.saturating_add(1);
+        }
         results.rejections += (f32::from(end.is_rejection()) - results.rejections) / REJECTIONS_MEMORY;
 
         let is_error = end.is_failure() || end.is_rejection();
@@ -213,12 +227,13 @@ mod tests {
 
     #[test]
     fn a_client_leaves_only_an_endpoint_that_fails_again_and_again() {
-        let healthy = Load::default();
+        let healthy = after([success(MS)]);
 
         for (results, is_kept) in [
             (vec![failure(MS); 2], true),
             (vec![failure(MS); 3], false),
-            (vec![cancellation(SECOND); 3], false),
+            (vec![cancellation(100 * MS); 10], true),
+            (vec![cancellation(2 * SECOND); 3], false),
             ([failure(MS), failure(MS), success(MS)].repeat(10), true),
             (vec![success(60 * SECOND); 10], true),
             (vec![not_found(MS); 10], true),
@@ -233,6 +248,10 @@ mod tests {
 
         let lookup = || after(vec![not_found(MS); 100]);
         assert!(lookup().keeps_client(0, &lookup()), "all pods answer 404");
+        assert!(
+            lookup().keeps_client(0, &Load::default()),
+            "no other pod was asked"
+        );
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::codec::Version;
 use crate::codec::gzip::Compressor;
-use crate::codec::h2::settings::{GATEWAY_WINDOW_OF_STREAM, WINDOW_OF_STREAM};
+use crate::codec::h2::settings::{GATEWAY_WINDOW_OF_STREAM, STREAMS_MAX, WINDOW_OF_STREAM};
 use crate::codec::h2::windows::WindowBudget;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
 use crate::telemetry::FlowError;
@@ -90,6 +90,8 @@ pub(crate) struct Public {
 pub(crate) struct GatewayClient {
     pub(crate) dialler: Arc<dyn Dialler>,
     pub(crate) pools: PrivatePools,
+    /// The client learns its first server's limit of streams. So it waits or opens another connection, as it would without a gateway.
+    pub(crate) streams_max: AtomicU32,
     /// Each HTTP/2 connection refers to it. When the last one loses its server, the client gets GOAWAY. A gRPC
     /// channel then waits for a server, as it does without a gateway.
     connections: Arc<()>,
@@ -115,6 +117,7 @@ impl GatewayClient {
         Box::new(Self {
             dialler,
             pools: PrivatePools::default(),
+            streams_max: AtomicU32::new(STREAMS_MAX),
             connections: Arc::default(),
         })
     }

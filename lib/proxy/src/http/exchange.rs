@@ -13,6 +13,7 @@ mod upload;
 
 use std::future::pending;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -33,11 +34,14 @@ use crate::codec::message::RequestHead;
 use crate::codec::{Version, translate};
 use crate::telemetry::Record;
 use crate::upstream::Placement;
-use crate::upstream::connection::Http1;
+use crate::upstream::connection::{Connection, Http1};
 use crate::upstream::counts::RequestPermit;
 
 /// A client that still wants its answer ends its side so soon after its request. It allows for one lost packet.
 const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(400);
+
+/// A server that has not named its limit of streams so soon may be frozen. The client's calls must begin, so that they can move.
+const SETTINGS_WITHIN: Duration = Duration::from_millis(500);
 
 /// Gets the head and the whole body of a request that was answered. Bodies that are too long to be kept are
 /// not offered.
@@ -293,14 +297,23 @@ impl Exchange<'_> {
     }
 }
 
-/// Opens an HTTP/2 connection for the first requests of a client. An error has the reason.
+/// Opens an HTTP/2 connection for the first requests of a gateway's client, and learns the server's limit of streams. An error has
+/// the reason.
 pub(crate) async fn connect_ahead(
     session: &Session,
     target: &Target,
     head: &RequestHead,
 ) -> Result<(), String> {
     let found = connection::find(session, target, head, &mut Tries::default()).await;
-    found.map(drop).map_err(|failure| failure.reason)
+    let lease = found.map_err(|failure| failure.reason)?;
+
+    if let (Role::Gateway(gateway), Connection::Http2(connection)) =
+        (&session.downstream.role, lease.connection)
+        && let Ok(Some(limit)) = tokio::time::timeout(SETTINGS_WITHIN, connection.streams_max()).await
+    {
+        gateway.streams_max.fetch_min(limit as u32, Ordering::Relaxed);
+    }
+    Ok(())
 }
 
 /// Resolves when the client has reset its connection or cancelled its request.

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use tombolo_daemon::connection_limit::source_of;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Gathered, when_woken};
 
-use super::downstream::Session;
+use super::downstream::{Role, Session};
 use super::exchange::{Exchange, NextStep};
 use super::reply::Reply;
 use super::{answer, boxed, upgrade};
@@ -244,9 +245,11 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     let handler = Arc::new(handler);
     let session = handler.session();
     let gathered = Gathered::new(stream);
-    let settings = match session.downstream.public().is_some() {
-        true => settings::public_server(),
-        false => settings::server(session.downstream.window()),
+    let window = session.downstream.window();
+    let settings = match &session.downstream.role {
+        Role::Edge(_) => settings::public_server(),
+        Role::Gateway(gateway) => settings::server(window, gateway.streams_max.load(Ordering::Relaxed)),
+        Role::Outbound | Role::Inbound(_) => settings::server(window, settings::STREAMS_MAX),
     };
 
     let mut uploads = Uploads::of(session);

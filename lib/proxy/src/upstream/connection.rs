@@ -1,6 +1,7 @@
 //! A connection to a backend, and one request over it.
 
 mod driver;
+mod turns;
 
 use std::future::poll_fn;
 use std::io;
@@ -14,11 +15,13 @@ use bytes::Bytes;
 use h2::Reason;
 use h2::client::SendRequest;
 use parking_lot::Mutex;
+use tokio::sync::TryAcquireError;
 use tombolo_traffic::retry::TryEnd;
 use tombolo_tunnel::Gathered;
 
 pub(crate) use self::driver::Http2Options;
 use self::driver::{Driver, takes_requests};
+use self::turns::{Turn, Turns};
 use super::connect::{Backend, OwnConnection};
 use super::counts::ConnectionPermit;
 use super::retirement::{Retirement, Signs};
@@ -57,11 +60,14 @@ pub(crate) enum Connection {
 
 /// A handle of an HTTP/2 connection. The pool has one, and so has each request. The connection ends with the
 /// last one.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Http2 {
     sender: SendRequest<Bytes>,
     /// Counts the handles.
     handles: Arc<Mutex<SendRequest<Bytes>>>,
+    turns: Arc<Turns>,
+    /// That of this handle's request.
+    turn: Option<Turn>,
     pub(crate) terms: Terms,
 }
 
@@ -88,6 +94,47 @@ impl Terms {
 }
 
 impl Http2 {
+    /// A handle for another request.
+    pub(crate) fn handle(&self) -> Self {
+        Self {
+            sender: self.sender.clone(),
+            handles: Arc::clone(&self.handles),
+            turns: Arc::clone(&self.turns),
+            turn: None,
+            terms: self.terms.clone(),
+        }
+    }
+
+    /// Whether a further request would wait for the server's limit of streams.
+    pub(crate) fn is_full(&self) -> bool {
+        self.turns.is_full()
+    }
+
+    /// See [`Turns::is_stalled`].
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.turns.is_stalled()
+    }
+
+    /// See [`Turns::server_limit`].
+    pub(crate) async fn streams_max(&self) -> Option<usize> {
+        self.turns.server_limit().await
+    }
+
+    /// False if the request must wait. On a closed connection it must not, and [`Self::send`] names the cause.
+    pub(crate) fn take_turn(&mut self) -> bool {
+        let taken = self.turns.take();
+        let must_wait = matches!(taken, Err(TryAcquireError::NoPermits));
+        self.turn = taken.ok();
+        !must_wait
+    }
+
+    /// False if the request needs another connection. gRPC waits on a stalled one, as its clients do. Most other clients would
+    /// open a second connection.
+    pub(crate) async fn wait_for_turn(&mut self, head: &RequestHead) -> bool {
+        self.turn = self.turns.wait(!head.is_grpc()).await;
+        self.turn.is_some()
+    }
+
     /// In the pool: the requests that the connection carries, or that wait for the server's limit of streams.
     pub(crate) fn requests(&self) -> usize {
         Arc::strong_count(&self.handles) - 1
@@ -127,7 +174,7 @@ impl Http2 {
             Response::Http2 {
                 response,
                 body: None,
-                signs,
+                signs: signs.map(Waiting),
             },
         ))
     }
@@ -145,8 +192,18 @@ pub(crate) enum Response<'u> {
     Http2 {
         response: h2::client::ResponseFuture,
         body: Option<h2::RecvStream>,
-        signs: Option<&'u Signs>,
+        signs: Option<Waiting<'u>>,
     },
+}
+
+/// Tells the signs of a connection when a request stops waiting for its response.
+#[derive(Debug)]
+pub(crate) struct Waiting<'u>(&'u Signs);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.on_wait_ended(|| tokio::time::Instant::now().into_std());
+    }
 }
 
 /// A request could not be sent, or was not answered.
@@ -223,9 +280,11 @@ impl Connection {
         let handshake = settings::client(options.window).handshake(gathered.clone());
         let (sender, connection) = gathered.drive(handshake).await.map_err(of_h2)?;
         let handles = Arc::new(Mutex::new(sender.clone()));
+        let turns = Turns::new();
 
         let driver = Driver {
             connection,
+            turns: Arc::clone(&turns),
             handles: Arc::downgrade(&handles),
             options,
         };
@@ -237,6 +296,8 @@ impl Connection {
         Ok(Self::Http2(Http2 {
             sender,
             handles,
+            turns,
+            turn: None,
             terms,
         }))
     }
@@ -345,7 +406,7 @@ impl<'u> Response<'u> {
                     },
                 });
                 let answer = informational.await;
-                signs.inspect(|signs| signs.on_response());
+                signs.as_ref().inspect(|waiting| waiting.0.on_response());
 
                 match answer {
                     Ok(Some(head)) => {

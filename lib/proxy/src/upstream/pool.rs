@@ -2,7 +2,7 @@
 //!
 //! An HTTP/1 connection serves one request at a time, of any client. An HTTP/2 connection serves one client
 //! at a time, because its streams share windows and limits. It gets all requests of that client: those above the
-//! server's limit of streams wait, as they do on a direct connection.
+//! server's limit of streams wait, as they do on a direct connection. Only a stalled connection gets a second one beside it.
 //!
 //! A client that sends one request for each connection does not expect the risks of a used one. So its POST
 //! gets a new connection, which the server cannot have closed meanwhile, and no other client gets a
@@ -102,6 +102,12 @@ impl<C> Entry<C> {
     }
 }
 
+impl Entry<Http2> {
+    fn is_idle_and_silent(&self) -> bool {
+        self.connection.requests() == 0 && self.connection.terms.retirement.is_silent()
+    }
+}
+
 impl Pool {
     /// A connection that was used before.
     pub(crate) fn take(&self, demand: Demand<'_>, now: Instant) -> Option<Connection> {
@@ -136,7 +142,7 @@ impl Pool {
             let mut entry = waiting.remove(at);
             drop(waiting);
             let oldest = entry.connection.idle_max.map_or(oldest, |own| own.min(oldest));
-            if found.is_none() || entry.is_older(oldest, now) || self.signs.is_stuck(0, now) {
+            if found.is_none() || entry.is_older(oldest, now) || self.signs.is_overdue(now) {
                 // The new connection replaces this one. A server with one thread accepts it only then.
                 return None;
             }
@@ -152,19 +158,30 @@ impl Pool {
         let is_due = |connection: &Http2| connection.terms.retirement.is_due(connection.requests(), now);
 
         // A retired connection stays while it is busy, because it may be the only one that a limit of
-        // connections allows.
+        // connections allows. A silent one stays too: its client returns to it after a short gap.
         let mut all = self.http2.lock();
         all.retain_mut(|entry| !entry.belongs_to(owner) || entry.connection.is_open());
-        all.retain(|entry| entry.connection.requests() > 0 || !is_due(&entry.connection));
-
-        let own = all.iter().position(|entry| {
-            entry.belongs_to(owner) && entry.connection.terms.tls == tls && !is_due(&entry.connection)
+        all.retain(|entry| {
+            let retirement = &entry.connection.terms.retirement;
+            entry.connection.requests() > 0 || !(retirement.is_final(0, now) || retirement.is_stuck(now))
         });
+
+        let own = all.iter().enumerate().filter(|(_, entry)| {
+            let connection = &entry.connection;
+            entry.belongs_to(owner)
+                && connection.terms.tls == tls
+                && !is_due(connection)
+                && !connection.is_stalled()
+        });
+        let own = own
+            .min_by_key(|(_, entry)| entry.connection.is_full())
+            .map(|(at, _)| at);
         let at = own.or_else(|| {
             all.iter_mut().position(|entry| {
                 entry.is_orphan()
                     && entry.connection.terms.tls == tls
                     && entry.connection.requests() == 0
+                    && !is_due(&entry.connection)
                     && entry.connection.is_open()
             })
         })?;
@@ -172,7 +189,7 @@ impl Pool {
         let entry = all.get_mut(at)?;
         entry.owner = Arc::downgrade(&owner.0);
         entry.used = now;
-        Some(entry.connection.clone())
+        Some(entry.connection.handle())
     }
 
     /// The HTTP/2 connection of any client, even if the request then waits for its turn. Only a limit of
@@ -180,10 +197,10 @@ impl Pool {
     pub(crate) fn take_shared(&self, demand: Demand<'_>) -> Option<Connection> {
         let mut all = self.http2.lock();
         all.retain_mut(|entry| entry.connection.is_open());
-        let first = all
-            .iter()
-            .find(|one| demand.http2 && one.connection.terms.tls == demand.tls)?;
-        Some(Connection::Http2(first.connection.clone()))
+        let first = all.iter().find(|one| {
+            demand.http2 && one.connection.terms.tls == demand.tls && !one.is_idle_and_silent()
+        })?;
+        Some(Connection::Http2(first.connection.handle()))
     }
 
     /// Closes a connection that waits, after the request has found none that it can use. False if there is
@@ -192,12 +209,12 @@ impl Pool {
         if self.waiting.lock().pop().is_some() {
             return true;
         }
-        if demand.http2 {
-            return false;
-        }
 
         let mut all = self.http2.lock();
-        let unused = all.iter().position(|entry| entry.connection.requests() == 0);
+        let is_useless = |entry: &Entry<Http2>| {
+            entry.is_idle_and_silent() || (!demand.http2 && entry.connection.requests() == 0)
+        };
+        let unused = all.iter().position(is_useless);
         unused.map(|at| all.remove(at)).is_some()
     }
 
@@ -213,7 +230,9 @@ impl Pool {
     /// Lets the other requests of `owner` use a new connection at once, if it can carry several.
     pub(crate) fn share(&self, connection: &Connection, owner: &Owner, now: Instant) {
         if let Connection::Http2(connection) = connection {
-            self.http2.lock().push(Entry::new(connection.clone(), owner, now));
+            self.http2
+                .lock()
+                .push(Entry::new(connection.handle(), owner, now));
         }
     }
 

@@ -25,6 +25,9 @@ const LEAVING_GRACE: Duration = Duration::from_millis(900);
 /// open, and only a new connection shows that.
 const UNANSWERED_MAX: Duration = Duration::from_secs(2);
 
+/// A client that gives up sooner after the first unanswered request has cancelled its call, and has seen no timeout.
+const TIMEOUT_MIN: Duration = Duration::from_millis(500);
+
 /// The reasons to replace a connection. The default has none.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Retirement {
@@ -43,22 +46,34 @@ pub(crate) struct Retirement {
 #[derive(Debug, Default)]
 pub(crate) struct Signs {
     leaving_since: OnceLock<Instant>,
-    /// When the first request after the last response was sent, and how many requests have been sent since.
-    unanswered: Mutex<Option<(Instant, usize)>>,
+    /// When the first request after the last response was sent, and whether a request has timed out since.
+    unanswered: Mutex<Option<(Instant, bool)>>,
 }
 
 impl Signs {
     pub(crate) fn on_request(&self, now: Instant) {
-        self.unanswered.lock().get_or_insert((now, 0)).1 += 1;
+        self.unanswered.lock().get_or_insert((now, false));
     }
 
     pub(crate) fn on_response(&self) {
         *self.unanswered.lock() = None;
     }
 
-    /// Whether responses are overdue, and more requests lack one than are still `running`. So some have timed out.
-    pub(super) fn is_stuck(&self, running: usize, now: Instant) -> bool {
-        (self.unanswered.lock()).is_some_and(|(since, sent)| now > since + UNANSWERED_MAX && sent > running)
+    /// A request waits no longer for its response.
+    pub(super) fn on_wait_ended(&self, now: impl FnOnce() -> Instant) {
+        if let Some((since, has_timed_out)) = &mut *self.unanswered.lock() {
+            *has_timed_out |= now() >= *since + TIMEOUT_MIN;
+        }
+    }
+
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        (self.unanswered.lock()).is_some_and(|(since, _)| now > since + UNANSWERED_MAX)
+    }
+
+    /// Whether responses are overdue, and not only those of quiet streams.
+    fn is_stuck(&self, now: Instant) -> bool {
+        (self.unanswered.lock())
+            .is_some_and(|(since, has_timed_out)| has_timed_out && now > since + UNANSWERED_MAX)
     }
 
     /// The gateway is leaving. Returns whether its grace is over.
@@ -94,13 +109,11 @@ impl Retirement {
 
     /// Whether a connection with so many `running` requests should get no further one now.
     pub(super) fn is_due(&self, running: usize, now: Instant) -> bool {
-        let is_stuck = || {
-            self.signs
-                .as_ref()
-                .is_some_and(|signs| signs.is_stuck(running, now))
-        };
+        self.is_final(running, now) || self.is_silent() || self.is_stuck(now)
+    }
 
-        self.is_final(running, now) || self.is_silent() || is_stuck()
+    pub(super) fn is_stuck(&self, now: Instant) -> bool {
+        self.signs.as_ref().is_some_and(|signs| signs.is_stuck(now))
     }
 
     /// Whether it should never get one again. A gateway that drains waits until it is closed.
@@ -148,6 +161,11 @@ mod tests {
         signs.on_request(start);
         signs.on_request(start);
         assert!(!retirement.is_due(2, later), "two streams are quiet");
+
+        signs.on_wait_ended(|| start + TIMEOUT_MIN / 2);
+        assert!(!retirement.is_due(1, later), "one was cancelled");
+
+        signs.on_wait_ended(|| start + TIMEOUT_MIN);
         assert_eq!([start, later].map(|now| retirement.is_due(1, now)), [false, true]);
         assert!(!retirement.is_final(1, later));
 

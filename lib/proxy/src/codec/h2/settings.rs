@@ -24,14 +24,14 @@ const SMALL_FRAMES_MAX: usize = WINDOW_OF_CONNECTION as usize;
 /// `h2` refuses a larger head without a reason. So this is above the limit that the proxy checks and names.
 const HEADER_LIST_MAX: u32 = 2 * HEAD_MAX as u32;
 
-/// For connections of clients. Each request has this `window`.
-pub(crate) fn server(window: u32) -> h2::server::Builder {
+/// For connections of clients, with so many `streams` at once. Each has this `window`.
+pub(crate) fn server(window: u32, streams: u32) -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
     builder
         .initial_window_size(window)
         .initial_connection_window_size(WINDOW_OF_CONNECTION)
         .data_frame_budget(SMALL_FRAMES_MAX)
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(streams)
         .max_header_list_size(HEADER_LIST_MAX)
         // A client may cancel all its calls at once.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)

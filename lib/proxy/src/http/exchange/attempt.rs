@@ -52,6 +52,8 @@ enum Transfer {
     Partial,
     /// Both connections carry another protocol from now on.
     Upgrade,
+    /// The request has only waited on its backend connection, and needs another one.
+    Unsent,
 }
 
 impl<'t> Try<'t> {
@@ -88,24 +90,29 @@ impl<'t> Try<'t> {
             return Err(TryError::Client(error));
         }
 
-        // Boxed, because most requests do not wait.
-        let gone = async { Box::pin(gone_before_connection(&mut exchange.body, &mut exchange.reply)).await };
-        let mut lease = tokio::select! {
-            biased;
-            found = connection::find(self.session, self.target, &exchange.head, &mut retries.tries) => found?,
-            error = gone => return Err(TryError::Client(error)),
-            () = at(self.until.map(Into::into)) => return Err(self.timed_out(retries)),
-        };
-        record.sends(&lease.endpoint.labels, &mut exchange.head);
+        let visited = retries.tries.visited.len();
+        loop {
+            // Boxed, because most requests do not wait.
+            let gone =
+                async { Box::pin(gone_before_connection(&mut exchange.body, &mut exchange.reply)).await };
+            let mut lease = tokio::select! {
+                biased;
+                found = connection::find(self.session, self.target, &exchange.head, &mut retries.tries) => found?,
+                error = gone => return Err(TryError::Client(error)),
+                () = at(self.until.map(Into::into)) => return Err(self.timed_out(retries)),
+            };
+            record.sends(&lease.endpoint.labels, &mut exchange.head);
 
-        match self.transfer(exchange, &mut lease, replay, retries, record).await {
-            Ok(transfer) => Ok(self.release(lease, &transfer, exchange, record)),
-            Err(failed) => {
-                if matches!(&failed, TryError::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof)
-                {
-                    lease.connection.reset();
+            match self.transfer(exchange, &mut lease, replay, retries, record).await {
+                Ok(Transfer::Unsent) => retries.tries.visited.truncate(visited),
+                Ok(transfer) => return Ok(self.release(lease, &transfer, exchange, record)),
+                Err(failed) => {
+                    if matches!(&failed, TryError::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof)
+                    {
+                        lease.connection.reset();
+                    }
+                    return Err(failed);
                 }
-                Err(failed)
             }
         }
     }
@@ -190,16 +197,39 @@ impl<'t> Try<'t> {
             Failure::unanswered(&error, is_reused).retried(retries.again(outcome))
         };
 
-        let (sink, mut answer) = lease.connection.send(head).await.map_err(lost)?;
-        let now = || self.session.upstream.process.now();
-        let on_give_up = || progress.lock().on_give_up();
-        let mut uploading = pin!(upload.run(replay, body, sink, retries.running, now, on_give_up));
+        let timed_out = || {
+            progress.lock().tell(|feedback| feedback.report(TryEnd::TimedOut));
+            self.timed_out(retries)
+        };
         let mut closure = pin!(
             self.session
                 .upstream
                 .until_closure(|| self.placement(endpoint), || None)
                 .inspect(|_| progress.lock().tell(Feedback::dismiss))
         );
+
+        if let Connection::Http2(connection) = &mut lease.connection
+            && !connection.take_turn()
+        {
+            let has_turn = tokio::select! {
+                biased;
+                error = reply.cancelled() => return Err(TryError::Client(error)),
+                closure = &mut closure => return Err(lost(SendError::NotProcessed(aborted(closure)))),
+                () = at(self.until.map(Into::into)) => return Err(timed_out()),
+                has_turn = Box::pin(connection.wait_for_turn(head)) => has_turn,
+            };
+            if !has_turn {
+                progress
+                    .lock()
+                    .tell(|feedback| feedback.report(TryEnd::NotProcessed));
+                return Ok(Transfer::Unsent);
+            }
+        }
+
+        let (sink, mut answer) = lease.connection.send(head).await.map_err(lost)?;
+        let now = || self.session.upstream.process.now();
+        let on_give_up = || progress.lock().on_give_up();
+        let mut uploading = pin!(upload.run(replay, body, sink, retries.running, now, on_give_up));
 
         let mut response = loop {
             tokio::select! {
@@ -217,10 +247,7 @@ impl<'t> Try<'t> {
                     let error = SendError::Lost(aborted(closure));
                     return Err(Failure::unanswered(&error, is_reused).retried(retries.again(error.outcome(is_reused))));
                 }
-                () = at(self.until.map(Into::into)) => {
-                    progress.lock().tell(|feedback| feedback.report(TryEnd::TimedOut));
-                    return Err(self.timed_out(retries));
-                }
+                () = at(self.until.map(Into::into)) => return Err(timed_out()),
             }
         };
 

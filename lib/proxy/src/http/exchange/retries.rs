@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use tombolo_clusterset::balance::choice::Purpose;
 use tombolo_traffic::retry::{self, Facts, RetryReason, TryEnd};
 
-use super::failure::Failure;
+use super::failure::{Event, Failure};
 use crate::http::downstream::Session;
 use crate::http::replay::ReadCount;
 use crate::http::target::Target;
@@ -90,6 +90,12 @@ impl Retries<'_> {
             Some(RetryReason::Unprocessed) if tries.purpose != Purpose::Repeat => Purpose::Resend,
             _ => Purpose::Repeat,
         };
+
+        // Healthy servers send GOAWAY too, as nginx does after 1,000 requests. So one refusal is no reason to avoid a pod.
+        if tries.failed == 1 && tries.purpose == Purpose::Resend && failure.event == Some(Event::Unprocessed)
+        {
+            tries.visited.clear();
+        }
         if !failure.is_unprocessed() {
             tries.processed = Some(Box::new(failure));
         }

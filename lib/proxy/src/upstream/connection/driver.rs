@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Gathered;
 
+use super::turns::Turns;
 use crate::codec::h2::growth::WindowGrowth;
 
 /// What only an HTTP/2 connection needs.
@@ -43,6 +44,7 @@ pub(super) struct Driver {
     pub(super) connection: h2::client::Connection<Gathered<Stream>>,
     /// Each handle of the connection refers to it. It lets this task see a GOAWAY.
     pub(super) handles: Weak<Mutex<SendRequest<Bytes>>>,
+    pub(super) turns: Arc<Turns>,
     pub(super) options: Http2Options,
 }
 
@@ -53,6 +55,7 @@ impl Driver {
         let ended = poll_fn(|cx| {
             let ended = Pin::new(&mut self.connection).poll(cx);
             self.report_going_away(ended.is_ready());
+            self.turns.follow(self.connection.max_concurrent_send_streams());
 
             next_window = self.grow(&stream).or(next_window);
             // It fails while the server has not acknowledged the last change.
@@ -65,7 +68,10 @@ impl Driver {
             ended
         });
 
-        if let Err(error) = stream.drive(ended).await {
+        let ended = stream.drive(ended).await;
+        self.turns.close();
+
+        if let Err(error) = ended {
             tracing::debug!(%error, "an HTTP/2 connection to a backend failed");
         }
     }
@@ -73,9 +79,12 @@ impl Driver {
     fn report_going_away(&mut self, has_ended: bool) {
         // Without handles, this side has given the connection up.
         let refuses = |sender: Arc<Mutex<_>>| has_ended || !takes_requests(&mut sender.lock());
-        let Some(going_away) =
-            (self.options.going_away).take_if(|_| self.handles.upgrade().is_some_and(refuses))
-        else {
+        if !self.handles.upgrade().is_some_and(refuses) {
+            return;
+        }
+
+        self.turns.close();
+        let Some(going_away) = self.options.going_away.take() else {
             return;
         };
 
