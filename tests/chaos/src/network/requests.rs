@@ -223,7 +223,9 @@ async fn start(lab: &mut Lab, setup: Setup) -> Result<Caller> {
     let policy = object("mesh.tombolo.io/v1alpha1", "TrafficPolicy", "web", spec);
     lab.layout.apply(CALLER, "policy", &[policy])?;
 
-    let web = Service::new("web", Port::new("http", pair::PORT, Protocol::Http), 2);
+    // With two pods, a call can go to the one whose connections are all busy. It then has a new connection, and is not repeated.
+    let pods = if setup == Setup::Affinity { 2 } else { 1 };
+    let web = Service::new("web", Port::new("http", pair::PORT, Protocol::Http), pods);
     let exporters = [SERVER, STANDBY].map(|node| Cluster::new(node).exporting([web.clone()]));
     let mut home = Cluster::new(CALLER).with(Role::Sidecar);
     home.gateway.reset_after_seconds = (setup == Setup::EarlyReset).then_some(2);
