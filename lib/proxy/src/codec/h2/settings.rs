@@ -6,6 +6,9 @@ use crate::codec::h1::head::HEAD_MAX;
 /// Maximum number of requests at once on one connection of a client.
 pub(crate) const STREAMS_MAX: u32 = 1024;
 
+/// A client may always open so many (RFC 9113 §6.5.2). Some servers begin with fewer and raise their limit, but `h2` cannot follow.
+const STREAMS_MIN: u32 = 100;
+
 /// Flow control window of one request: enough for 100 MB/s at 10 ms.
 pub(crate) const WINDOW_OF_STREAM: u32 = 1 << 20;
 
@@ -31,7 +34,7 @@ pub(crate) fn server(window: u32, streams: u32) -> h2::server::Builder {
         .initial_window_size(window)
         .initial_connection_window_size(WINDOW_OF_CONNECTION)
         .data_frame_budget(SMALL_FRAMES_MAX)
-        .max_concurrent_streams(streams)
+        .max_concurrent_streams(streams.max(STREAMS_MIN))
         .max_header_list_size(HEADER_LIST_MAX)
         // A client may cancel all its calls at once.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)

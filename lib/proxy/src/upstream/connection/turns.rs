@@ -21,8 +21,10 @@ const TURNS_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Turns {
     free: Semaphore,
-    /// Free and taken turns together. 0: the server has named no limit yet.
+    /// Free and taken turns together.
     limit: AtomicUsize,
+    /// Whether the server has named a limit above 0. Until then, `h2` reports 0.
+    is_named: AtomicBool,
     /// Notified when the limit changes, or the connection closes.
     changed: Notify,
     /// How many turns have ended.
@@ -38,7 +40,8 @@ impl Turns {
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
             free: Semaphore::new(1),
-            limit: AtomicUsize::new(0),
+            limit: AtomicUsize::new(1),
+            is_named: AtomicBool::new(false),
             changed: Notify::new(),
             ended: AtomicUsize::new(0),
             is_stalled: AtomicBool::new(false),
@@ -48,27 +51,35 @@ impl Turns {
     /// Only the driver of the connection calls this. A lower limit takes effect as turns end.
     pub(super) fn follow(&self, server_limit: usize) {
         let wanted = server_limit.min(TURNS_MAX);
-        let known = self.limit.load(Ordering::Relaxed);
-        if wanted == known || wanted == 0 {
+        let present = self.limit.load(Ordering::Relaxed);
+        let is_settled = if self.is_named() {
+            wanted == present
+        } else {
+            wanted == 0
+        };
+        if is_settled {
             return;
         }
 
-        let present = known.max(1);
         self.free.add_permits(wanted.saturating_sub(present));
         let removed = self.free.forget_permits(present.saturating_sub(wanted));
         self.limit.store(present.max(wanted) - removed, Ordering::Relaxed);
+        self.is_named.store(true, Ordering::Release);
         self.changed.notify_waiters();
+    }
+
+    fn is_named(&self) -> bool {
+        self.is_named.load(Ordering::Acquire)
     }
 
     /// Waits until the server has named its limit. None if the connection closes first.
     pub(super) async fn server_limit(&self) -> Option<usize> {
         let changed = self.changed.notified();
-        let known = || Some(self.limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0);
-
-        if known().is_none() && !self.free.is_closed() {
+        if !self.is_named() && !self.free.is_closed() {
             changed.await;
         }
-        known()
+
+        self.is_named().then(|| self.limit.load(Ordering::Relaxed))
     }
 
     /// The connection takes no further requests.
@@ -102,8 +113,7 @@ impl Turns {
                 return Some(Turn(Arc::clone(self)));
             }
 
-            let has_limit = self.limit.load(Ordering::Relaxed) > 0;
-            if may_leave && has_limit && self.ended.load(Ordering::Relaxed) == ended {
+            if may_leave && self.is_named() && self.ended.load(Ordering::Relaxed) == ended {
                 self.is_stalled.store(true, Ordering::Relaxed);
                 return None;
             }
@@ -143,6 +153,9 @@ mod tests {
         drop(running);
         turns.follow(2);
         assert_eq!(take_all(&turns).len(), 2);
+
+        turns.follow(0);
+        assert_eq!(take_all(&turns).len(), 0);
     }
 
     #[tokio::test(start_paused = true)]

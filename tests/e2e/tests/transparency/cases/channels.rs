@@ -145,38 +145,48 @@ fn a_goaway_fails_no_call(lab: &mut Lab) -> Check {
     )
 }
 
-/// So no call waits in the gateway. Those of a sidecar's client do, because it may call several servers.
+/// So the client decides whether a further call waits or gets another connection.
 fn a_client_of_a_gateway_learns_the_limit_of_streams(lab: &mut Lab) -> Check {
-    on_channels(lab, &[Way::Direct, Way::Gateways], 7, async |channel, way| {
+    on_channels(lab, &[Way::Direct, Way::Gateways], 250, async |channel, way| {
         assert!(channel.call("/call").await.is_ok(), "{way:?}");
-        assert_eq!(channel.sender.current_max_send_streams(), 7, "{way:?}");
+        assert_eq!(channel.sender.current_max_send_streams(), 250, "{way:?}");
     })
 }
 
 /// Each connection ends after a few calls, so the last calls wait on many connections.
 fn waiting_calls_survive_goaways(lab: &mut Lab) -> Check {
-    on_channels(lab, &[Way::One, Way::Far], 2, async |channel, way| {
-        let burst = join_all((0..30).map(|_| channel.call("/goaway"))).await;
-        assert!(burst.iter().all(Result::is_ok), "{way:?}: {burst:?}");
-    })
+    on_channels(
+        lab,
+        &[Way::Gateways, Way::One, Way::Far],
+        2,
+        async |channel, way| {
+            let burst = join_all((0..30).map(|_| channel.call("/goaway"))).await;
+            assert!(burst.iter().all(Result::is_ok), "{way:?}: {burst:?}");
+        },
+    )
 }
 
 /// The cancelled calls would freeze the connection.
 fn a_call_that_is_cancelled_while_it_waits_reaches_no_server(lab: &mut Lab) -> Check {
-    on_channels(lab, &[Way::One, Way::Far], 1, async |channel, way| {
-        let first = channel.call("/call").await;
-        let quiet = channel.begin("/quiet", Bytes::new()).await;
-        let cancelled = timeout(QUIET / 10, join_all((0..20).map(|_| channel.call("/freeze")))).await;
-        assert!(cancelled.is_err(), "{way:?}: {cancelled:?}");
+    on_channels(
+        lab,
+        &[Way::Gateways, Way::One, Way::Far],
+        1,
+        async |channel, way| {
+            let first = channel.call("/call").await;
+            let quiet = channel.begin("/quiet", Bytes::new()).await;
+            let cancelled = timeout(QUIET / 10, join_all((0..20).map(|_| channel.call("/freeze")))).await;
+            assert!(cancelled.is_err(), "{way:?}: {cancelled:?}");
 
-        // This one waits behind them, so their cancellation has passed all proxies when the stream ends.
-        assert!(
-            timeout(QUIET / 10, channel.call("/call")).await.is_err(),
-            "{way:?}"
-        );
-        drop(quiet);
-        assert_eq!(channel.call("/call").await, first, "{way:?}");
-    })
+            // This one waits behind them, so their cancellation has passed all proxies when the stream ends.
+            assert!(
+                timeout(QUIET / 10, channel.call("/call")).await.is_err(),
+                "{way:?}"
+            );
+            drop(quiet);
+            assert_eq!(channel.call("/call").await, first, "{way:?}");
+        },
+    )
 }
 
 fn cancelled_calls_replace_no_connection(lab: &mut Lab) -> Check {
@@ -197,18 +207,23 @@ fn cancelled_calls_replace_no_connection(lab: &mut Lab) -> Check {
 
 /// Directly, most clients of plain HTTP/2 open a second connection when the first one is full.
 fn watches_block_no_plain_request(lab: &mut Lab) -> Check {
-    on_channels(lab, &[Way::One, Way::Far], 1, async |channel, way| {
-        assert!(channel.call("/call").await.is_ok(), "{way:?}");
-        let _watch = channel.begin("/quiet", Bytes::new()).await;
+    on_channels(
+        lab,
+        &[Way::Gateways, Way::One, Way::Far],
+        1,
+        async |channel, way| {
+            assert!(channel.call("/call").await.is_ok(), "{way:?}");
+            let _watch = channel.begin("/quiet", Bytes::new()).await;
 
-        let request = Request::get("http://app/call").body(()).expect("a valid request");
-        let mut sender = channel.sender.clone().ready().await.expect("the channel is open");
-        let (response, _) = sender.send_request(request, true).expect("it is sent");
-        assert!(
-            response.await.is_ok_and(|response| response.status() == 200),
-            "{way:?}"
-        );
-    })
+            let request = Request::get("http://app/call").body(()).expect("a valid request");
+            let mut sender = channel.sender.clone().ready().await.expect("the channel is open");
+            let (response, _) = sender.send_request(request, true).expect("it is sent");
+            assert!(
+                response.await.is_ok_and(|response| response.status() == 200),
+                "{way:?}"
+            );
+        },
+    )
 }
 
 /// A client's own keepalive would find the frozen server, but a proxy answers its pings.
