@@ -215,7 +215,7 @@ impl GatewayApiSuite {
             .args([
                 "--organization=Tombolo",
                 "--project=Tombolo",
-                "--url=none",
+                "--url=https://tombolo.invalid",
                 "--contact=none",
             ])
             .arg(format!("--version={}", version.trim()))
