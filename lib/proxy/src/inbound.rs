@@ -188,7 +188,12 @@ impl Inbound {
             .policy()
             .map_or(self.application.is_strict, |policy| policy.is_strict)
         {
-            return detect::protocol(process, stream, expectation, Some(SILENCE)).await;
+            let silence = if self.application.probes.is_empty() {
+                SILENCE
+            } else {
+                probe::PATIENCE
+            };
+            return detect::protocol(process, stream, expectation, Some(silence)).await;
         }
         let _unidentified = self.unidentified.admit(source_of(client.ip()))?;
 

@@ -1,6 +1,7 @@
 //! The kubelet's probes and hooks. They have neither mTLS nor a token, so anyone can send such a request.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tombolo_traffic::Request;
@@ -11,6 +12,10 @@ use crate::http::answer::{self, LocalResponse};
 
 /// The kubelet sends at most so many requests for a probe that redirects.
 pub(super) const REQUESTS_MAX: usize = 10;
+
+/// How long a port with a probe waits for a client's first bytes: the kubelet's default timeout. A gRPC server speaks first, so a
+/// late probe would otherwise count as a plain TCP call.
+pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
 const GRPC_HEALTH: &str = "/grpc.health.v1.Health/Check";
 

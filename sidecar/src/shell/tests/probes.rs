@@ -17,6 +17,8 @@ use super::requests::{ask, server};
 use super::site::{Site, World, in_time};
 use crate::config::Mode;
 
+const LATENESS: std::time::Duration = std::time::Duration::from_millis(100);
+
 const PROBE: &str = "GET /probe?full=1 HTTP/1.1";
 const OF_KUBELET: &str = "GET /probe?full=1 HTTP/1.1\r\nUser-Agent: kube-probe/1.37";
 
@@ -73,6 +75,37 @@ async fn a_grpc_probe_keeps_its_answer() {
 
     let body = response.into_body().collect().await.unwrap().to_bytes();
     assert!(body.starts_with(b"serving"), "{body:?}");
+}
+
+#[tokio::test]
+#[ignore = "asserts real times; `make timing` runs it"]
+async fn a_late_probe_is_a_request_although_the_server_speaks_first() {
+    let application = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let site = start(application.local_addr().unwrap(), Mode::Permissive).await;
+
+    // As bytes, the connection would reach the application after 10 ms of silence.
+    let mut kubelet = TcpStream::connect(site.inbound()).await.unwrap();
+    let is_from_kubelet = async {
+        loop {
+            let (mut stream, _) = application.accept().await.unwrap();
+            // `start` has checked the port with a connection that ends at once.
+            let mut byte = [0];
+            if tokio::time::timeout(LATENESS / 4, stream.read(&mut byte))
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    };
+    assert!(tokio::time::timeout(LATENESS, is_from_kubelet).await.is_err());
+
+    kubelet
+        .write_all(format!("{OF_KUBELET}\r\nHost: pod\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
+    let (mut stream, _) = in_time(application.accept()).await.unwrap();
+    assert!(read_head(&mut stream).await.starts_with(PROBE));
 }
 
 #[tokio::test]
