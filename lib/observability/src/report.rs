@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tombolo_clusterset::mesh::edges::{Edge, Edges, Traffic};
 use tombolo_clusterset::model::snapshot::Import;
 use tombolo_clusterset::model::steering::ALL_PERCENT;
-use tombolo_clusterset::{ClusterId, Link, Readiness, ServiceKey};
+use tombolo_clusterset::{ClusterId, Drill, Link, Readiness, ServiceKey, Snapshot};
 use tombolo_traffic::decide::{Availability, shares};
 use tombolo_traffic::model::Action;
 use tombolo_traffic_api::Policies;
@@ -29,6 +29,9 @@ pub struct Report {
     pub services: BTreeMap<ServiceKey, BTreeMap<ClusterId, Endpoints>>,
     /// The clusters that accept only a share of their calls, with that share in percent.
     pub drained: BTreeMap<ClusterId, u8>,
+    /// The drill or drain that runs, in a few words.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<String>,
     /// The rules there that share requests among backends.
     pub splits: Vec<Split>,
     /// The traffic since the process began.
@@ -124,6 +127,26 @@ impl Report {
             self.drained
                 .extend(drained.map(|(id, percent)| (id.clone(), percent)));
         }
+    }
+
+    /// Adds the running `drill`, or else a running drain.
+    pub fn add_operation(&mut self, snapshot: &Snapshot, drill: Option<&Drill>) {
+        let of_drill = drill.map(|drill| {
+            format!(
+                "Drill: {} of {}, with calls to {}",
+                drill.kind.as_str(),
+                drill.target,
+                drill.service
+            )
+        });
+        let draining = snapshot
+            .clusters
+            .values()
+            .find(|view| view.steering.step.is_some());
+        let of_drain =
+            draining.map(|view| format!("Drain: {} accepts {} %", view.id, view.steering.accepted_percent));
+
+        self.operation = of_drill.or(of_drain);
     }
 
     /// Adds the rules of `policies` that have several backends.

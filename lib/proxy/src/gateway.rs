@@ -182,6 +182,15 @@ impl Gateway {
                 .map(|(cluster, link)| (cluster.clone(), link.into()))
                 .collect();
             report.add_services(snapshot.imports.values());
+            report.add_operation(
+                &snapshot,
+                self.upstream
+                    .process
+                    .changes
+                    .drill()
+                    .as_ref()
+                    .map(|active| &active.drill),
+            );
         }
 
         report

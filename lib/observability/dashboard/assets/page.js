@@ -31,6 +31,8 @@ function showSummary({ summary, clusters, gaps }) {
   const health = summary.failing || summary.links_down ? "failing" : problems.length ? "degraded" : "healthy";
   const counts = `${plural(summary.services, "service")} in ${plural(Object.keys(clusters).length, "cluster")}`;
   setSummary(health, problems.length ? problems.join(", ") : `No problems: ${counts}`);
+  byId("operation").hidden = !summary.operation;
+  show("operation", summary.operation ?? "");
   show("gaps", [...gaps.rows, gaps.more ? `and ${gaps.more} more` : null].filter(Boolean).map((gap) => element("li", {}, gap)));
 }
 

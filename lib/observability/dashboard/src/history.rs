@@ -112,6 +112,7 @@ impl History {
             }
         }
         state.drained.extend(report.drained);
+        state.operation = state.operation.take().or(report.operation);
         state.splits.extend(
             report
                 .splits

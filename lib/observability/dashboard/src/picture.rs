@@ -127,6 +127,7 @@ pub(crate) fn picture(state: &State, query: &PageQuery) -> Value {
             "failing": count(Health::Failing),
             "degraded": count(Health::Degraded),
             "links_down": state.links.values().filter(|link| link.state == "down").count(),
+            "operation": state.operation,
         },
         "clusters": state.clusters,
         "map": Map::of(state),

@@ -51,6 +51,8 @@ pub(crate) struct State {
     pub(crate) services: BTreeMap<ServiceKey, BTreeMap<ClusterId, Endpoints>>,
     /// The accepted share of each cluster that does not accept all its calls, in percent.
     pub(crate) drained: BTreeMap<ClusterId, u8>,
+    /// The drill or drain that runs.
+    pub(crate) operation: Option<String>,
     pub(crate) splits: BTreeMap<(ClusterId, String), Split>,
     pub(crate) edges: BTreeMap<Edge, EdgeTraffic>,
     /// The newest first.

@@ -75,6 +75,7 @@ fn the_demo_shows_a_failover() {
     );
     let _drill = clusterset.spawn(&drill.split(' ').collect::<Vec<_>>());
     browser.wait_for("#map .label", "unreachable");
+    browser.wait_for("#operation", &format!("Drill: cluster-down of {AKS}"));
     // The figures are averages, so the arrow to the lost cluster remains for some seconds.
     within(LIMIT * 3, "the calls have moved", || {
         let arrows = browser
