@@ -3,19 +3,15 @@
 //! TCP backends are small HTTP servers that return the name of the service, cluster and address. UDP backends
 //! echo each datagram behind the same text.
 
+pub(crate) mod pod;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use http_body_util::Full;
-use hyper::body::Bytes;
-use hyper::service::service_fn;
-use hyper::{Request, Response};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -25,6 +21,7 @@ use tombolo_daemon::Shutdown;
 use tombolo_discovery::manifest::SliceManifest;
 use tombolo_discovery::shell::directory::read_once;
 
+use self::pod::Pod;
 use crate::site::Site;
 
 /// Maximum number of concurrent connections over all listeners. Drills open far fewer, and small machines
@@ -32,8 +29,6 @@ use crate::site::Site;
 const MAX_CONNECTIONS: usize = 4_000;
 /// Largest UDP payload (IPv4).
 const MAX_DATAGRAM: usize = 65_507;
-/// A connection is closed if its client sends no complete request header in this time.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause after a failed accept. Avoids a busy loop when the process has no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -63,7 +58,7 @@ pub(crate) async fn run(
             socket.map(|socket| drop(tasks.spawn(echo(socket, greeting))))
         } else {
             let socket = TcpListener::bind(listener.address).await;
-            socket.map(|socket| drop(tasks.spawn(serve(socket, greeting, connections.clone()))))
+            socket.map(|socket| drop(tasks.spawn(serve(socket, Pod::plain(greeting), connections.clone()))))
         };
         if let Err(error) = bound {
             let SampleListener { service, address, .. } = listener;
@@ -79,13 +74,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Serves HTTP at the address of a pod until the drain begins.
-pub(crate) async fn run_one(
-    service: &str,
-    cluster: &str,
-    address: SocketAddr,
-    shutdown: Shutdown,
-) -> Result<()> {
+/// Serves at the address of a pod until the drain begins.
+pub(crate) async fn run_one(pod: Pod, address: SocketAddr, shutdown: Shutdown) -> Result<()> {
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}"))?;
@@ -93,11 +83,11 @@ pub(crate) async fn run_one(
 
     tokio::select! {
         () = shutdown.drain() => Ok(()),
-        () = serve(listener, greeting(service, cluster, address), connections) => anyhow::bail!("the sample backend ended"),
+        () = serve(listener, pod, connections) => anyhow::bail!("the sample backend ended"),
     }
 }
 
-fn greeting(service: &str, cluster: &str, address: SocketAddr) -> Arc<str> {
+pub(crate) fn greeting(service: &str, cluster: &str, address: SocketAddr) -> Arc<str> {
     format!("{service} from {cluster} at {address}").into()
 }
 
@@ -162,7 +152,8 @@ fn listeners_in(
     Ok(sample_listeners)
 }
 
-async fn serve(listener: TcpListener, greeting: Arc<str>, connections: Arc<Semaphore>) {
+async fn serve(listener: TcpListener, pod: Pod, connections: Arc<Semaphore>) {
+    let pod = Arc::new(pod);
     loop {
         let Ok(permit) = connections.clone().acquire_owned().await else {
             return;
@@ -175,17 +166,9 @@ async fn serve(listener: TcpListener, greeting: Arc<str>, connections: Arc<Semap
                 continue;
             }
         };
-        let greeting = greeting.clone();
+        let pod = Arc::clone(&pod);
         tokio::spawn(async move {
-            let answer = service_fn(move |_: Request<hyper::body::Incoming>| {
-                let body = Full::new(Bytes::from(format!("{greeting}\n")));
-                std::future::ready(Ok::<_, Infallible>(Response::new(body)))
-            });
-            let mut server = hyper::server::conn::http1::Builder::new();
-            server
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_TIMEOUT);
-            if let Err(error) = server.serve_connection(TokioIo::new(stream), answer).await {
+            if let Err(error) = pod.serve(stream).await {
                 tracing::debug!(%error, "a sample connection failed");
             }
             drop(permit);

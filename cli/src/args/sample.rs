@@ -8,7 +8,7 @@ use tombolo_clusterset::ClusterId;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Sample {
-    /// Answer HTTP requests on port 8080 with the names of service and cluster
+    /// Answer HTTP and gRPC requests on port 8080 with the names of service and cluster
     Serve {
         /// Name of the service
         service: String,
@@ -16,6 +16,12 @@ pub(crate) enum Sample {
         cluster: ClusterId,
         /// Address of this pod
         address: IpAddr,
+        /// Add the answer of this service: http://HOST:PORT, grpc://HOST:PORT, or tcp://HOST:PORT for a store
+        #[arg(long, value_name = "URL")]
+        calls: Vec<Uri>,
+        /// Be a store that counts its calls
+        #[arg(long, conflicts_with = "calls")]
+        store: bool,
     },
     /// Send a GET request, and print the answer
     Call {

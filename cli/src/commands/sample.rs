@@ -1,15 +1,16 @@
 //! `tombolo sample`: the server and the client in `clusters/sample`. Tombolo's image has no other program.
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
-use hyper::Uri;
+use anyhow::Result;
 use tokio::time::sleep;
-use tombolo_daemon::{Seams, Shutdown, download};
+use tombolo_daemon::Shutdown;
 
 use crate::args::Sample;
 use crate::output::{print_line, warn};
+use crate::sample::pod::{Callee, Pod};
 use crate::{roles, sample};
 
 /// The port of the Service `checkout`.
@@ -23,25 +24,33 @@ pub(crate) async fn run(command: Sample) -> Result<()> {
             service,
             cluster,
             address,
+            calls,
+            store,
         } => {
             let cluster = cluster.as_str();
             let address = SocketAddr::new(address, PORT);
+            let pod = Pod {
+                greeting: sample::greeting(&service, cluster, address),
+                callees: calls.into_iter().map(Callee::new).collect::<Result<_>>()?,
+                visits: store.then(AtomicU64::default),
+            };
             roles::run("sample", cluster, |_, shutdown| {
-                sample::run_one(&service, cluster, address, shutdown)
+                sample::run_one(pod, address, shutdown)
             })
             .await
         }
         Sample::Call { url, repeat: true } => {
-            roles::run("sample", "", |seams, shutdown| keep_calling(url, seams, shutdown)).await
+            let callee = Callee::new(url)?;
+            roles::run("sample", "", |_, shutdown| keep_calling(callee, shutdown)).await
         }
-        Sample::Call { url, repeat: false } => print_line(&call(&url, &Seams::host()).await?),
+        Sample::Call { url, repeat: false } => print_line(&Callee::new(url)?.call().await?),
     }
 }
 
 /// Prints each answer or failure until the drain begins.
-async fn keep_calling(url: Uri, seams: Seams, shutdown: Shutdown) -> Result<()> {
+async fn keep_calling(callee: Callee, shutdown: Shutdown) -> Result<()> {
     loop {
-        match call(&url, &seams).await {
+        match callee.call().await {
             Ok(answer) => print_line(&answer)?,
             Err(error) => warn(&error.to_string()),
         }
@@ -51,11 +60,4 @@ async fn keep_calling(url: Uri, seams: Seams, shutdown: Shutdown) -> Result<()> 
             () = sleep(CALL_PAUSE) => {}
         }
     }
-}
-
-/// Each call has its own connection, so it follows a drain without a sidecar.
-async fn call(url: &Uri, seams: &Seams) -> Result<String> {
-    let answer = download::in_time(download::document(url.clone(), None, seams)).await;
-    let answer = answer.map_err(|reason| anyhow!("cannot call {url}: {reason}"))?;
-    Ok(answer.trim_end().to_owned())
 }
