@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Context, Result};
 use tombolo_clusterset::model::endpoint::Protocol as Transport;
+use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_clusterset::{ClusterId, ServiceKey, shortened_list};
 use tombolo_edge_rules::{Gateway, Protocol, Routing, requested_host};
 use tombolo_traffic::Request;
@@ -143,7 +144,13 @@ impl EdgeQuery<'_> {
         };
         Ok(match gateway.routing(port, server_name, request) {
             Routing::Routes(routes) => {
-                let mut explained = routed(policies, None, routes, gateway.name.clone(), request);
+                let mut explained = routed(
+                    policies,
+                    None,
+                    routes,
+                    (Scope::Cluster, gateway.name.clone()),
+                    request,
+                );
                 // A destination of Istio without a port means the only one of its Service.
                 for backend in explained
                     .backends

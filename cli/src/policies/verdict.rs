@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde::Serialize;
-use tombolo_clusterset::balance::select::{Plan, Rank, SHARE_ALL, Signals, plan};
+use tombolo_clusterset::balance::select::{Plan, Rank, SHARE_ALL, Signals, plan_in};
 use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::own_name;
 use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_clusterset::{Locality, ServiceKey, Snapshot};
 use tombolo_traffic::decide::{Availability, shares};
@@ -132,8 +133,9 @@ pub(crate) fn explain(
         };
     }
     let wrong_port = known.and_then(|known| wrong_port(known.snapshot, &called));
+    let scope = called.scope;
     let routes = policies.routes(called);
-    let mut explained = routed(policies, known, &routes, service, request);
+    let mut explained = routed(policies, known, &routes, (scope, service), request);
     explained.conflicts.extend(wrong_port);
     explained
 }
@@ -154,10 +156,10 @@ pub(super) fn routed(
     policies: &Policies,
     known: Option<EndpointView<'_>>,
     routes: &RouteTable,
-    service: ServiceKey,
+    (scope, service): (Scope, ServiceKey),
     request: &RequestDescription,
 ) -> ExplainedRequest {
-    let endpoints = |backend: &Backend| Endpoints::of(policies, known, backend, request.port);
+    let endpoints = |backend: &Backend| Endpoints::of(policies, known, backend, scope, request.port);
     let availability = |backend: &Backend| endpoints(backend).availability();
     // Chance only picks one of several backends, and all of them are listed below.
     let mut rng = StdRng::seed_from_u64(0);
@@ -327,7 +329,13 @@ enum Endpoints {
 }
 
 impl Endpoints {
-    fn of(policies: &Policies, known: Option<EndpointView<'_>>, backend: &Backend, called: u16) -> Self {
+    fn of(
+        policies: &Policies,
+        known: Option<EndpointView<'_>>,
+        backend: &Backend,
+        scope: Scope,
+        called: u16,
+    ) -> Self {
         let port = backend.port.unwrap_or(called);
         let mut settings = policies.settings(&backend.service, port);
         let subset = backend.subset.as_ref().map(|name| settings.subsets.remove(name));
@@ -347,7 +355,8 @@ impl Endpoints {
             None => (None, settings.policy),
         };
         let localities = policy.localities.as_ref();
-        match plan_of(snapshot, signals, &backend.service, port, localities) {
+        let scope = backend.scope(scope, |scope| snapshot.service(scope, &backend.service).is_some());
+        match plan_of(snapshot, signals, scope, &backend.service, port, localities) {
             Some(plan) => Self::Planned { plan, subset },
             None => Self::Missing,
         }
@@ -401,15 +410,17 @@ impl Endpoints {
 fn plan_of(
     snapshot: &Snapshot,
     signals: &Signals,
+    scope: Scope,
     service: &ServiceKey,
     port: u16,
     localities: Option<&Localities>,
 ) -> Option<Plan> {
-    let import = snapshot.imports.get(service)?;
+    let import = snapshot.service(scope, service)?;
     let service_port = import.port(Protocol::Tcp, port)?;
+    let import = &*own_name::for_port(snapshot, scope, import, service_port);
     let own = snapshot.clusters.get(&snapshot.cluster);
     let from = own.map_or_else(Locality::default, |view| view.locality.clone());
-    let usual = plan(snapshot, import, service_port, None, &from, signals);
+    let usual = plan_in(snapshot, scope, import, service_port, None, &from, signals);
     let arranged = localities.and_then(|rules| Map::new(snapshot, import, &from).arranged(&usual, rules));
     Some(arranged.unwrap_or(usual))
 }

@@ -16,6 +16,7 @@ pub mod locality;
 pub mod loss_policy;
 pub mod merge;
 pub mod name;
+pub mod own_name;
 pub mod places;
 pub mod pod_name;
 pub mod pods;

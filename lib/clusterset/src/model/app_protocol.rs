@@ -1,5 +1,6 @@
 //! The protocol that a Service declares for a port.
 
+use crate::model::endpoint::Protocol;
 use crate::model::export::ServicePort;
 
 /// What the Service says about a port.
@@ -20,6 +21,12 @@ fn declared(port: &ServicePort) -> String {
         declared => declared,
     };
     word.to_ascii_lowercase()
+}
+
+/// Whether the port is declared as HTTP or gRPC.
+#[must_use]
+pub fn is_http(port: &ServicePort) -> bool {
+    port.protocol == Protocol::Tcp && app_protocol(port) == AppProtocol::Http
 }
 
 /// Whether the port is declared as HTTP/2 or gRPC.

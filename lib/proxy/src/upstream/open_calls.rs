@@ -7,6 +7,7 @@ use std::time::Duration;
 use rand::Rng;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::Snapshot;
+use tombolo_clusterset::model::own_name::followed_import;
 use tombolo_clusterset::model::pod_name::has_named_pods;
 use tombolo_clusterset::model::policy::close_remote_after;
 use tombolo_clusterset::model::snapshot::Scope;
@@ -105,15 +106,14 @@ impl Upstream {
         if self.down_in(&snapshot, port).as_ref() == Some(cluster) {
             return Standing::Down;
         }
-        // The own name of a Service follows no drain of its cluster.
-        if is_here && port.scope == Scope::Cluster {
-            return Standing::Wanted;
-        }
 
         let steering = snapshot.clusters.get(cluster).map(|view| view.steering);
         if let Some(steering) = steering.filter(|steering| steering.is_drained()) {
             // A sidecar forgets the services that it has not called for a while.
             process.snapshots.know(&Need::Service(port.service.clone())).await;
+            if is_here && port.scope == Scope::Cluster && !self.follows_own_drain(port) {
+                return Standing::Wanted;
+            }
             return Standing::Drained {
                 reason: self.reason(placement),
                 closing: steering.closing,
@@ -136,6 +136,16 @@ impl Upstream {
         }
     }
 
+    /// Whether a drain of this cluster moves the calls to `id`, a port of a Service's own name.
+    fn follows_own_drain(&self, id: &PortId) -> bool {
+        self.process.snapshots.current().is_some_and(|snapshot| {
+            let import = id
+                .find(&snapshot)
+                .and_then(|(service, port)| followed_import(&snapshot, service, port));
+            import.is_some_and(|import| import.clusters.contains_key(&snapshot.cluster))
+        })
+    }
+
     /// Why a new call would go to the drained cluster of `placement`.
     fn reason(&self, placement: &Placement) -> Reason {
         let Placement {
@@ -147,7 +157,7 @@ impl Upstream {
             return Reason::NoOtherPlace;
         };
 
-        let import = snapshot.service(port.scope, &port.service);
+        let import = snapshot.imports.get(&port.service);
         let imported = import.and_then(|import| import.clusters.get(cluster));
         if imported.is_some_and(|imported| !imported.steering.is_drained()) {
             return Reason::Annotation;

@@ -14,6 +14,7 @@ use tombolo_clusterset::balance::moves::{Move, MovedCalls};
 use tombolo_clusterset::balance::places::places;
 use tombolo_clusterset::balance::select::{Plan, Signals, plan_in, rtt_grains, usually_ready};
 use tombolo_clusterset::model::app_protocol::is_http2;
+use tombolo_clusterset::model::own_name;
 use tombolo_clusterset::model::places::Target;
 use tombolo_clusterset::model::policy::{is_adaptive, requires_end_to_end};
 use tombolo_clusterset::model::snapshot::{LocalExport, Scope};
@@ -56,6 +57,8 @@ struct Clusters {
 #[derive(Debug, Clone)]
 struct Entry {
     import: Option<Arc<Import>>,
+    /// For the own name of a Service that fails over: the import that it follows.
+    followed: Option<Arc<Import>>,
     export: Option<Arc<LocalExport>>,
     ejected: Option<Arc<Members>>,
     clusters: Arc<()>,
@@ -152,6 +155,9 @@ impl Upstream {
             .ports
             .clusters(snapshot, &links, self.process.changes.drill());
         let import = snapshot.service(id.scope, &id.service);
+        let followed = import
+            .filter(|service| id.scope == Scope::Cluster && service.clusters.len() > 1)
+            .and_then(|_| snapshot.imports.get(&id.service));
         let export = snapshot.exports.get(&id.service);
         let ejected = self.health.ejected_of(id);
         let table = match view.side {
@@ -162,6 +168,7 @@ impl Upstream {
         let current = || {
             let is_current = |entry: &&Entry| {
                 same(entry.import.as_ref(), import)
+                    && same(entry.followed.as_ref(), followed)
                     && same(entry.export.as_ref(), export)
                     && same(entry.ejected.as_ref(), ejected.as_ref())
                     && same(entry.policies.as_ref(), view.policies)
@@ -188,6 +195,7 @@ impl Upstream {
         let port = Arc::new(self.compute(view, id, &signals, kept.as_ref().map(|old| &*old.port))?);
         let entry = Entry {
             import: import.cloned(),
+            followed: followed.cloned(),
             export: export.cloned(),
             ejected,
             clusters,
@@ -266,6 +274,7 @@ impl Upstream {
         }
 
         let (import, port) = id.find(snapshot).ok_or_else(unknown)?;
+        let import = &*own_name::for_port(snapshot, id.scope, import, port);
         let backends = backends::of_import(snapshot, id.scope, import, port, from, signals);
         let backends = Backends {
             plain: pods_without_mtls(view, id, &backends),
