@@ -48,7 +48,7 @@ pub(crate) fn read_together(paths: &[PathBuf]) -> Result<Vec<Read>> {
     }
     let manifests = Manifests {
         skipped,
-        ..read(&all)
+        ..read(&all).with_label_exports()
     };
     // The second definition of an object is an error.
     let errors: usize = each.iter().map(|one| one.manifests.errors.len()).sum();

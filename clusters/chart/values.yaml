@@ -40,6 +40,8 @@ podAnnotations: {}
 
 # Local endpoints before those of other clusters where kube-proxy decides. false: spread evenly over all.
 localFirst: true
+# Whether the agent may create and delete ServiceExports, for namespaces with the label tombolo.io/failover.
+writeExports: true
 # Taints and conditions that announce the end of a node. Empty: those of AWS, Karpenter, GKE and AKS.
 nodeNotices: []
 # Namespaces whose ServiceExports are refused, besides Tombolo's own.

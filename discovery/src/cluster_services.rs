@@ -73,7 +73,7 @@ impl ClusterServices {
     }
 }
 
-/// Ports match by protocol and number. The Service's own endpoints get all calls while one of them can answer.
+/// Ports match by protocol and number. The result is local first; see [`tombolo_clusterset::model::own_name`].
 fn with_other_clusters(service: &Import, import: &Import) -> Import {
     let mut service = service.clone();
     let annotations = &mut service.spec.annotations;
@@ -87,7 +87,7 @@ fn with_other_clusters(service: &Import, import: &Import) -> Import {
                 ports,
                 loss_policy: remote.loss_policy,
                 stand_ins: BTreeMap::new(),
-                // Calls to this name are no evidence for a drain.
+                // `own_name` restores these for the ports that follow a drain.
                 steering: Steering {
                     step: None,
                     cost: None,

@@ -61,6 +61,8 @@ pub struct KubernetesSection {
     /// Whether clients prefer endpoints in their own cluster and use other clusters only if there are none. Default: true. If
     /// false, all endpoints are equal, as in KEP-1645.
     pub local_first: bool,
+    /// Whether the agent creates the ServiceExports of namespaces with the label for failover. Default: true.
+    pub write_exports: bool,
     /// Whether the agent checks that the cluster's DNS forwards `clusterset.local`. Default: true.
     pub check_dns: bool,
     /// Whether policies of Istio apply. Default: false, because Istio may still use them.
@@ -79,6 +81,7 @@ impl Default for KubernetesSection {
                 .map(known)
                 .into(),
             local_first: true,
+            write_exports: true,
             check_dns: true,
             istio_kinds: false,
             node_mode: false,

@@ -96,12 +96,21 @@ fn exportable<'a>(inputs: ExportInputs<'a>, key: &ServiceKey) -> Result<&'a Serv
         return Err(ExportValidity::DeniedNamespace);
     }
     match inputs.manifests.services.get(key) {
+        None if is_derived(key) => Err(ExportValidity::DerivedService),
         None => Err(ExportValidity::NoService),
         Some(service) if service.kind == ServiceKind::ExternalName => {
             Err(ExportValidity::InvalidType("ExternalName".to_owned()))
         }
         Some(service) => Ok(service),
     }
+}
+
+/// Whether the name is `tombolo-HASH` or `tombolo-ep-HASH`. The platform does not report these Services.
+fn is_derived(key: &ServiceKey) -> bool {
+    const HASH_CHARS: usize = 20;
+
+    let name = key.name.as_str().rsplit_once('-');
+    matches!(name, Some(("tombolo" | "tombolo-ep", hash)) if hash.len() == HASH_CHARS)
 }
 
 /// The export with only the labels in `names` on its endpoints.

@@ -7,6 +7,7 @@ pub mod api;
 mod documents;
 mod endpoints;
 mod export;
+mod namespace;
 mod pod;
 mod policy;
 mod remembered;
@@ -28,7 +29,7 @@ pub use service::{DEFAULT_AFFINITY_SECONDS, DEFAULT_INTERNAL_TRAFFIC_POLICY, Ser
 pub use slice::{SERVICE_LABEL, SliceManifest};
 use tombolo_clusterset::model::name::excerpt;
 use tombolo_clusterset::model::pods::{AddressedPod, PodIndex, PodTable};
-use tombolo_clusterset::{ServiceKey, shortened_list};
+use tombolo_clusterset::{Namespace, ServiceKey, shortened_list};
 use tombolo_edge_rules::Document as EdgeDocument;
 use tombolo_traffic::ObjectName;
 use tombolo_traffic_api::foreign::Loss;
@@ -75,6 +76,8 @@ pub struct Manifests {
     pub slices: BTreeMap<ServiceKey, BTreeMap<String, SliceManifest>>,
     /// Exports, by key.
     pub exports: BTreeMap<ServiceKey, ExportManifest>,
+    /// The namespaces in files, each with whether it has the label for failover.
+    pub namespaces: BTreeMap<Namespace, bool>,
     /// Traffic policies, by kind, namespace and name.
     pub policies: BTreeMap<ObjectName, PolicyManifest>,
     /// The pods that have addresses of their own, by `NAMESPACE/NAME`. They never enter a snapshot.
@@ -122,6 +125,12 @@ impl Manifests {
     /// that cannot be parsed, and a typing error must not withdraw a service from all clusters.
     pub fn keep(&mut self, file: &str, previous: Manifests) {
         let mut kept = Vec::new();
+        for (name, is_labelled) in previous.namespaces {
+            if let Entry::Vacant(missing) = self.namespaces.entry(name) {
+                kept.extend(is_labelled.then(|| format!("Namespace {}", missing.key())));
+                missing.insert(is_labelled);
+            }
+        }
         for (key, service) in previous.services {
             if let Entry::Vacant(missing) = self.services.entry(key) {
                 kept.push(format!("Service {}", missing.key()));
@@ -184,6 +193,20 @@ impl Manifests {
                 "{objects}: missing in this version of the file; the previous version stays in use while the file has errors or is empty; to withdraw the objects, delete the file"
             ),
         });
+    }
+
+    /// These objects with the exports that the labels of their namespaces ask for.
+    #[must_use]
+    pub fn with_label_exports(mut self) -> Self {
+        for (key, service) in &mut self.services {
+            service.is_in_labelled_namespace = self.namespaces.get(&key.namespace) == Some(&true);
+
+            if service.is_in_labelled_namespace && service.fails_over() {
+                let export = self.exports.entry(key.clone());
+                export.or_insert_with(|| ExportManifest::plain(key.clone(), service.line));
+            }
+        }
+        self
     }
 
     /// Removes what only the edge reads from the policies of sidecars, and from the ignored documents. [`read`] does so if a Gateway has
@@ -437,6 +460,11 @@ impl Parser {
                     return Err((document.first_line(), reason));
                 }
             },
+            ("v1", "Namespace") => {
+                let (name, is_labelled) = namespace::read(document)?;
+                // Each file of an application may declare its namespace.
+                *self.out.namespaces.entry(name).or_default() |= is_labelled;
+            }
             ("v1", "Service") => {
                 let service = service::read(document)?;
                 let key = service.key.clone();

@@ -28,6 +28,7 @@ use crate::short_names::Claims;
 
 /// An observation of the platform.
 #[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "events are few, and none is stored")]
 pub enum PlatformEvent {
     /// All objects. They replace the previous ones. The agent publishes and serves nothing before the first such event.
     Manifests(Manifests),

@@ -13,6 +13,7 @@
 //! | 9 | drains that judge the moved calls of each caller, and their latency |
 //! | 10 | `Export::capacity`, `Description::ingresses`, and drains that wait for pods |
 //! | 11 | drains that wait for public calls; `Capacity::deployer` |
+//! | 12 | drains that roll back when public calls reach no cluster |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -70,8 +71,11 @@ const PUBLIC_CALLS: u32 = 11;
 /// Adds the tool that also manages the replicas of an export.
 const DEPLOYERS: u32 = 11;
 
+/// Adds drains that roll back when public calls reach no cluster.
+const LOST_PUBLIC_CALLS: u32 = 12;
+
 /// The newest format that this build reads and writes.
-pub const FORMAT: u32 = PUBLIC_CALLS;
+pub const FORMAT: u32 = LOST_PUBLIC_CALLS;
 
 /// The newest format that each broker reads, as last reported.
 #[derive(Debug, Default)]
@@ -131,6 +135,7 @@ fn of_rules(rules: Rules) -> u32 {
         Rules::AllAnswers => VERDICTS,
         Rules::MovedCalls => MOVED_CALLS,
         Rules::PublicCalls => PUBLIC_CALLS,
+        Rules::LostPublicCalls => LOST_PUBLIC_CALLS,
     }
 }
 
@@ -204,6 +209,11 @@ pub fn format_of_state(state: &State) -> u32 {
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
 pub fn limit(command: &mut Command, format: u32) {
+    if format < LOST_PUBLIC_CALLS
+        && let Command::StartDrain { schedule, .. } = command
+    {
+        schedule.rules = schedule.rules.min(Rules::PublicCalls);
+    }
     if format < DEPLOYERS {
         remove_deployer(command);
     }

@@ -17,7 +17,7 @@ fn drain(name: &str, steps: &[u8], force: bool) -> Command {
             step_duration: Duration::from_millis(STEP_MS),
             error_budget: Share::of_steps(100).unwrap(),
             latency_budget: None,
-            rules: Rules::PublicCalls,
+            rules: Rules::LostPublicCalls,
         },
         force,
     }
@@ -189,7 +189,7 @@ fn drains_are_refused_with_a_reason() {
     );
     assert!(format_of_state(&log.state) < 6);
     log.done(drain("west", &[0], true));
-    assert_eq!(format_of_state(&log.state), 11);
+    assert_eq!(format_of_state(&log.state), 12);
     check(&mut log, drain("east", &[0], false), "a drain of west is running");
     check(
         &mut log,
@@ -224,6 +224,7 @@ fn a_group_with_an_older_broker_drains_by_the_older_rules() {
         (8, Rules::AllAnswers, 8),
         (10, Rules::MovedCalls, 9),
         (11, Rules::PublicCalls, 11),
+        (12, Rules::LostPublicCalls, 12),
     ] {
         let mut log = Log::busy();
         let mut start = drain("west", &[0], false);

@@ -4,6 +4,7 @@ mod backends;
 mod gateways;
 mod identity;
 mod istio;
+mod label;
 mod manifests;
 mod mesh;
 mod policies;
@@ -15,12 +16,16 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use serde::Serialize;
+use tombolo_install::application::Application;
 
+use self::label::LabelItem;
 use super::status;
 use super::status::findings::unencrypted;
+use super::survival::Survival;
 use crate::args::{Counted, Target};
 use crate::finding::Finding;
 use crate::layout::{ClusterAddresses, Layout};
+use crate::operator::applications;
 use crate::operator::counting::{ClusterAccess, clusters};
 use crate::output::{Tone, paint, print, quantity};
 use crate::policies::read_together;
@@ -37,6 +42,12 @@ struct CheckResult {
     /// With `--istio-kinds`: the objects that would apply without a finding.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     applying: Vec<String>,
+    /// With `--context`: what happens to the callers of own names.
+    #[serde(skip_serializing_if = "Survival::is_empty")]
+    own_names: Survival,
+    /// With `--namespace`: what the label for failover would export.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    label_preview: Vec<LabelItem>,
 }
 
 /// The performed checks and their findings.
@@ -45,6 +56,8 @@ struct Findings {
     checked: Vec<String>,
     found: Vec<Finding>,
     applying: Vec<String>,
+    own_names: Survival,
+    label_preview: Vec<LabelItem>,
 }
 
 impl Findings {
@@ -132,6 +145,20 @@ pub(crate) async fn run_mesh(target: &Target, args: Counted) -> Result<ExitCode>
         }
     }
 
+    findings.record_check("own names");
+    let mut read = applications::in_contexts(&args.clusters, args.namespace.as_ref()).await;
+    for (context, found) in read.iter_mut().filter(|_| args.namespace.is_some()) {
+        if let Ok(found) = found {
+            findings
+                .label_preview
+                .extend(found.iter().flat_map(|one| label::preview(context, one)));
+            // The preview says more than the note.
+            found.retain(Application::has_opted_in);
+        }
+    }
+    findings.own_names = Survival::of(&read);
+    findings.found.extend(findings.own_names.finding());
+
     // The owner of one namespace may not ask the pods of Tombolo.
     if args.namespace.is_none() {
         findings.record_check("status");
@@ -163,12 +190,16 @@ fn report(target: &Target, findings: Findings) -> Result<ExitCode> {
         checked,
         found,
         applying,
+        own_names,
+        label_preview,
     } = findings;
     let outcome = CheckResult {
         healthy: !found.iter().any(Finding::is_problem),
         checked,
         findings: found,
         applying,
+        own_names,
+        label_preview,
     };
     print(target.output, "check", &outcome, text)?;
     Ok(if outcome.healthy {
@@ -184,6 +215,8 @@ fn text(outcome: &CheckResult) -> String {
         .iter()
         .map(|object| format!("{}: {object}", paint(Tone::Good, "applies")));
     let mut lines: Vec<String> = applying
+        .chain(label::text(&outcome.label_preview))
+        .chain(outcome.own_names.text())
         .chain(outcome.findings.iter().map(Finding::line))
         .collect();
     let summary = format!(
@@ -343,6 +376,8 @@ mod tests {
             checked,
             findings: found,
             applying: Vec::new(),
+            own_names: Survival::default(),
+            label_preview: Vec::new(),
         };
         assert_eq!(
             text(&outcome),

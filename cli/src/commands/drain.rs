@@ -1,6 +1,7 @@
 //! `tombolo drain` and `tombolo undrain`. The brokers run the steps; these commands only start and watch them.
 
 mod ending;
+mod own_names;
 mod preview;
 mod report;
 mod routes;
@@ -17,13 +18,14 @@ use tombolo_clusterset::operations::drain::{Drain, End, Rules, Schedule};
 use tombolo_daemon::seam::Seams;
 use tombolo_wire::v1;
 
+use self::own_names::OwnNames;
 use self::preview::Preview;
 use self::report::{DrainResult, Progress};
 use super::status;
 use crate::args::{self, Format, Target};
 use crate::operator::callers::Callers;
 use crate::operator::view::{From, View};
-use crate::operator::{BrokerConnector, status_error, stragglers};
+use crate::operator::{BrokerConnector, applications, status_error, stragglers};
 use crate::output::{eprint_line, print, print_line, warn};
 
 /// How often the progress is read.
@@ -59,7 +61,7 @@ pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode
         step_duration: args.step_duration,
         error_budget: args.error_budget,
         latency_budget: args.latency_budget,
-        rules: Rules::PublicCalls,
+        rules: Rules::LostPublicCalls,
     };
     if args.dry_run {
         let preview = Preview::of(&watched, &schedule, args.force);
@@ -129,7 +131,7 @@ fn backwards(last: &Drain, accepted_percent: u8, args: args::Undrain) -> Result<
         step_duration: args.step_duration.unwrap_or(last.schedule.step_duration),
         error_budget: args.error_budget.unwrap_or(last.schedule.error_budget),
         latency_budget: args.latency_budget.or(last.schedule.latency_budget),
-        rules: Rules::PublicCalls,
+        rules: Rules::LostPublicCalls,
     })
 }
 
@@ -149,6 +151,8 @@ struct DrainTarget {
     /// Members whose agent is too old to follow drains.
     outdated: Vec<String>,
     view: View,
+    /// None unless `--context` names the cluster.
+    own_names: Option<OwnNames>,
     /// It knows all brokers, so that the command outlives each of them.
     connector: BrokerConnector,
     close_after: Option<Duration>,
@@ -171,7 +175,12 @@ impl DrainTarget {
         let member = view.member(&cluster)?;
         let connector = status::all_brokers(target, &groups)?;
         let outdated = groups.into_iter().flat_map(|group| group.outdated_members);
+        let read = match clusters {
+            Some(clusters) => applications::of_member(&view, clusters, &cluster, None).await,
+            None => None,
+        };
         let mut watched = Self {
+            own_names: read.map(|read| OwnNames::of(&cluster, read)),
             accepted_percent: member.view.steering.accepted_percent,
             last: None,
             close_after: None,

@@ -4,6 +4,7 @@ mod description;
 mod dns_watch;
 mod fault_result;
 mod html_report;
+mod names;
 mod observe;
 mod plan;
 mod real_calls;
@@ -28,9 +29,10 @@ use crate::interrupt::interrupted;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, Request};
 use crate::operator::view::{From, Source, View};
-use crate::operator::{BrokerConnector, status_error};
+use crate::operator::{BrokerConnector, applications, status_error};
 use crate::output::{confirm, eprint_line, print, print_line};
 use description::effect_on_traffic;
+use names::Names;
 use result::DrillResult;
 
 /// How long killed processes may take to answer again.
@@ -172,6 +174,7 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
     if target.is_remote() && !args.yes {
         confirm(requested.target.as_str(), &effect_on_traffic(&requested))?;
     }
+    let names = names(&view, args, &requested).await;
     let drill = start(&connector, &requested, args.force).await?;
     let observations = tokio::select! {
         observations = observe::run(target, &connector, &view, &drill) => observations,
@@ -197,6 +200,7 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
         real.latency_budget = args.latency_budget;
     }
 
+    observations.names = Some(names);
     let result = DrillResult::of(&drill, &observations);
     print(target.output, "drill", &result, DrillResult::text)?;
     if let Some(report) = &args.report {
@@ -209,6 +213,15 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
         "failed" => ExitCode::FAILURE,
         _ => ExitCode::from(INCONCLUSIVE),
     })
+}
+
+async fn names(view: &View, args: &DrillRun, drill: &Drill) -> Names {
+    let cluster = names::calling_cluster(drill);
+    let read = applications::of_member(view, &args.clusters, cluster, Some(&drill.service.namespace)).await;
+
+    let is_unknown = view.of_cluster(cluster).is_err();
+    let unknown = is_unknown.then(|| Err(anyhow::anyhow!("name {cluster} with --context")));
+    Names::of(drill, read.or(unknown))
 }
 
 /// The cluster that fails, and the calling one.

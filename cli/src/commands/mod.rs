@@ -28,6 +28,7 @@ mod resolve;
 mod risks;
 mod sample;
 mod status;
+mod survival;
 mod tap;
 mod test;
 mod token;

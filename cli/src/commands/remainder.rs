@@ -160,7 +160,7 @@ impl Remainder {
         (!self.with_kube_proxy.is_empty()).then(|| {
             format!(
                 "Tombolo cannot see or close: connections in {} that only kube-proxy has routed, to a pod of the same network; \
-                 calls to cluster.local; calls of sidecars before 0.4, and of those that have lost `mesh` (`tombolo check --context` names them)",
+                 calls to cluster.local that no sidecar moves; calls of sidecars before 0.4, and of those that have lost `mesh` (`tombolo check --context` names them)",
                 shortened_list(&self.with_kube_proxy, NAMED_MAX)
             )
         })

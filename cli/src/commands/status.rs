@@ -26,10 +26,12 @@ use tombolo_wire::v1::rotate_root_request::Step;
 
 use super::get::{ClusterItem, Clusters, LinkItem, Links};
 use super::risks;
+use super::survival::Survival;
 use crate::args::{self, Target};
 use crate::finding::Finding;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, ProcessInfo, Request};
+use crate::operator::applications;
 use crate::operator::callers::Callers;
 use crate::operator::known_brokers::{address_of, remember};
 use crate::operator::pods::query_each_context;
@@ -60,6 +62,8 @@ struct Status {
     drains: Drains,
     /// What the loss of each cluster would mean. It is advice. Null if no broker answers, because agents do not tell the grants.
     risks: Option<Vec<RiskItem>>,
+    /// What happens to the callers of own names, in the clusters of `--context`.
+    own_names: Survival,
     findings: Vec<Finding>,
     /// Processes started by `up` on this machine; null if `up` does not run here. `pid` is 0 while a process
     /// is stopped.
@@ -143,7 +147,14 @@ const QUORUM_AGE_MAX_MS: u64 = 5_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(target: &Target, clusters: &args::Clusters) -> Result<ExitCode> {
-    let status = gather(target, clusters).await?;
+    let (status, applications) = tokio::join!(
+        gather(target, clusters),
+        applications::in_contexts(clusters, None)
+    );
+    let mut status = status?;
+    status.own_names = Survival::of(&applications);
+    status.findings.extend(status.own_names.finding());
+
     print(target.output, "status", &status, text)?;
     Ok(if status.healthy {
         ExitCode::SUCCESS
@@ -379,6 +390,7 @@ impl Status {
             drill: view.records.drill.as_ref().map(DrillItem::of),
             drains: Drains::default(),
             risks: (view.source.from == view::From::Broker).then(|| risks::of(&view.records)),
+            own_names: Survival::default(),
             findings,
             processes,
         }

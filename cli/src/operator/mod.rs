@@ -2,6 +2,7 @@
 //! machine or in pods.
 
 pub(crate) mod admin;
+pub(crate) mod applications;
 mod broker;
 pub(crate) mod callers;
 pub(crate) mod counting;

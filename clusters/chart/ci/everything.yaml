@@ -20,6 +20,7 @@ priorityClassName: platform
 podLabels: { team: "007" }
 podAnnotations: { example.com/text: "a: b # c" }
 localFirst: false
+writeExports: false
 nodeNotices: [example.org/ending]
 deniedNamespaces: [kube-system, payments]
 brokers: ["192.0.2.9:7400", "[2001:db8::9]:7400"]

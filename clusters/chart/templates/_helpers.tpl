@@ -80,6 +80,9 @@ mesh_socket = "/var/lib/tombolo-mesh/mesh.sock"
 system_namespace = {{ .Release.Namespace | quote }}
 denied_namespaces = {{ include "tombolo.tomlArray" (append (default (list) .Values.deniedNamespaces) .Release.Namespace) }}
 local_first = {{ .Values.localFirst }}
+{{- if eq .Values.writeExports false }}
+write_exports = false
+{{- end }}
 {{- with .Values.nodeNotices }}
 node_notices = {{ include "tombolo.tomlArray" . }}
 {{- end }}

@@ -189,6 +189,15 @@ rules:
   verbs:
   - create
   - patch
+{{- if ne .Values.writeExports false }}
+- apiGroups:
+  - multicluster.x-k8s.io
+  resources:
+  - serviceexports
+  verbs:
+  - create
+  - delete
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -11,6 +11,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod api_proxy;
+pub mod application;
 pub mod brokers;
 pub mod capture_probe;
 pub mod certificate;

@@ -68,7 +68,7 @@ pub fn objects(options: &InstallOptions) -> Result<Vec<Object>, RenderError> {
         all.push(namespace(options));
     }
     all.extend(crds());
-    all.extend(access::agent(own_namespace));
+    all.extend(access::agent(own_namespace, options.write_exports));
     if options.node_mode {
         all.extend(templates::NODE_MODE.render(options)?);
         all.extend(access::node_mode(own_namespace));

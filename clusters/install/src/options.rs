@@ -116,6 +116,8 @@ pub struct InstallOptions {
     pub pod_metadata: PodMetadata,
     /// Whether kube-proxy prefers local endpoints.
     pub local_first: bool,
+    /// Whether the agent may create and delete ServiceExports.
+    pub write_exports: bool,
     /// Taints and conditions that announce the end of a node. Empty: the default of the agent.
     pub node_notices: Vec<String>,
     /// Namespaces whose Services cannot be exported.
@@ -207,6 +209,7 @@ impl InstallOptions {
             pod_labels,
             pod_annotations,
             local_first,
+            write_exports,
             node_notices,
             denied_namespaces,
             brokers,
@@ -283,6 +286,7 @@ impl InstallOptions {
             priority_class: priority_class(priority_class_name)?,
             pod_metadata: PodMetadata::new(pod_labels, pod_annotations)?,
             local_first,
+            write_exports,
             node_notices,
             denied_namespaces,
             brokers: addresses("brokers", brokers)?,

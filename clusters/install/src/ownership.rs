@@ -98,6 +98,7 @@ impl ForeignInstallation {
             "nodeSelector": pod["nodeSelector"],
             "tolerations": items(&pod["tolerations"]),
             "localFirst": kubernetes["local_first"] != false,
+            "writeExports": kubernetes["write_exports"] != false,
             "deniedNamespaces": denied.map(|(_, others)| others),
             "brokers": items(&config["agent"]["brokers"]),
             "gateway": gateway_values(objects.gateway_service, &config["gateway"]),

@@ -41,6 +41,16 @@ const READ_VERBS: &[&str] = &["get", "list", "watch"];
 // Server-side apply of a new object requires both `patch` and `create`.
 const ALL_VERBS: &[&str] = &["get", "list", "watch", "create", "patch", "delete"];
 
+/// A further permission of the agent, unless `writeExports` is false.
+pub const WRITE_EXPORTS: Permission = Permission {
+    scope: Scope::Cluster,
+    group: "multicluster.x-k8s.io",
+    resources: &["serviceexports"],
+    names: &[],
+    verbs: &["create", "delete"],
+    why: "exports the Services of namespaces with the label tombolo.io/failover, unless `writeExports` is false",
+};
+
 /// Permissions of the agent. The gateway and the DNS server do not use the API server.
 pub const AGENT: &[Permission] = &[
     Permission {

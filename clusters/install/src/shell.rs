@@ -1,6 +1,7 @@
 //! Access to API servers.
 
 pub mod admin;
+pub mod applications;
 pub mod apply;
 pub mod authority;
 pub mod brokers;

@@ -1,4 +1,4 @@
-//! Names the services whose requests the gateways balance after an upgrade.
+//! Names the services whose calls take another way after an upgrade.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ use tombolo_clusterset::{ServicePort, ServiceSpec, ServiceType};
 use tombolo_kubernetes::api::ServiceImport;
 use tombolo_kubernetes::api::multicluster::ImportPort;
 
+use crate::application::Application;
 use crate::preflight::Finding;
 use crate::versions::Release;
 
@@ -46,6 +47,29 @@ pub(crate) fn name_if_balanced(import: &ServiceImport) -> Option<String> {
     let mut ports = imported.ports.iter().filter_map(tcp_port);
     let is_balanced = ports.any(|port| balances_requests(&spec, &port, exporters));
     is_balanced.then(|| format!("{}/{}", import.namespace().unwrap_or_default(), import.name_any()))
+}
+
+/// One warning that names the Services whose own names begin to move calls. None if there is none.
+pub(crate) fn moved_own_names(applications: &[Application], has_mesh: bool) -> Option<Finding> {
+    let services = applications.iter().flat_map(|application| &application.services);
+    let moved = services.filter(|service| {
+        let is_by_label = service.manifest.is_in_labelled_namespace && service.manifest.fails_over();
+        is_by_label || (has_mesh && service.follows_results())
+    });
+    let names = Vec::from_iter(moved.map(|service| service.key().to_string()));
+
+    (!names.is_empty()).then(|| {
+        Finding::warn(
+            "moves-traffic",
+            format!(
+                "behind restarted sidecars and edges, HTTP and gRPC calls to an own name with tombolo.io/failover follow results and \
+                 drains. That concerns {}",
+                names.join(", ")
+            ),
+            "to move them only when no local pod is ready, add `tombolo.io/locality: local-first` to `exportedAnnotations` of the \
+             ServiceExport in this cluster",
+        )
+    })
 }
 
 /// One warning that names all `services`. None if there is none.

@@ -80,6 +80,7 @@ pub(crate) struct Values {
     pub(crate) pod_labels: BTreeMap<String, String>,
     pub(crate) pod_annotations: BTreeMap<String, String>,
     pub(crate) local_first: bool,
+    pub(crate) write_exports: bool,
     pub(crate) node_notices: Vec<String>,
     pub(crate) denied_namespaces: Vec<String>,
     pub(crate) brokers: Vec<String>,

@@ -4,6 +4,7 @@ mod cluster_wide;
 pub mod confirmations;
 mod enforcement;
 pub mod entries;
+mod failover;
 pub mod gateways;
 mod nodes;
 mod pod_labels;
@@ -21,7 +22,7 @@ use kube::runtime::watcher::Event;
 use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
-use tombolo_discovery::manifest::{Change, ServiceManifest};
+use tombolo_discovery::manifest::Change;
 use tombolo_traffic::ObjectName;
 
 use crate::api::ServiceImport;
@@ -74,7 +75,7 @@ pub struct Effects {
     pub gateways: bool,
     /// Whether traffic policies have changed.
     pub policies: bool,
-    /// Whether a Service with an annotation for failover has changed.
+    /// Whether a Service or a namespace that asks for failover has changed.
     pub failover: bool,
     /// Objects that are ignored because they are invalid.
     pub unusable: Vec<InvalidObject>,
@@ -264,34 +265,27 @@ impl Cache {
             effects.dirty.extend(self.policy_statuses_of_edges());
         }
 
-        let foreign = |seen: Option<&CachedService>| match seen {
-            Some(CachedService::Foreign { manifest, .. }) => Some(manifest.clone()),
-            _ => None,
-        };
-        let before = foreign(changed.before.as_ref());
-        let now = foreign(now);
-        if let Some(key) = before
-            .as_ref()
-            .or(now.as_ref())
-            .map(|manifest| manifest.key.clone())
-        {
+        let before = changed.before.as_ref().and_then(CachedService::of_user);
+        let now = now.and_then(CachedService::of_user);
+        if let Some(key) = before.or(now).map(|manifest| &manifest.key) {
             let has_failover = before
                 .iter()
                 .chain(&now)
                 .any(|manifest| manifest.failover.is_some());
-            effects.failover |= has_failover;
-            if self.is_exported(&key) || has_failover {
+            let has_failover = has_failover || self.is_labelled(key.namespace.as_str());
+            effects.failover |= has_failover && self.initial_reported;
+            if self.is_exported(key) || has_failover {
                 // The derived Service has the same selector, and slices for failover have the same ports.
                 effects.dirty.insert(WorkItem::Service(key.clone()));
             }
-            let ports = |manifest: &Option<Box<ServiceManifest>>| {
-                manifest.as_ref().map(|manifest| manifest.ports.clone())
-            };
-            if self.initial_reported && ports(&before) != ports(&now) {
-                effects.dirty.extend(self.policy_statuses_of_service(&key));
+            if self.initial_reported && before.map(|one| &one.ports) != now.map(|one| &one.ports) {
+                effects.dirty.extend(self.policy_statuses_of_service(key));
             }
-            if self.initial_reported && self.is_reported(&key) && before != now {
-                effects.changes.push(Change::Service(key, now));
+            if self.initial_reported && self.is_reported(key) && before != now {
+                effects.changes.push(match now {
+                    Some(now) => self.service_change(now),
+                    None => Change::Service(key.clone(), None),
+                });
             }
         }
         self.mesh_service_changed(&changed.id, effects);
@@ -342,10 +336,7 @@ impl Cache {
             self.relabel_unnamed(&changed.id, [before, now], effects);
         }
         for service in before.iter().chain(&now).map(|slice| &slice.manifest.service) {
-            if self
-                .user_service(service)
-                .is_some_and(ServiceManifest::fails_over)
-            {
+            if self.fails_over(service) {
                 effects.dirty.insert(WorkItem::Service(service.clone()));
             }
         }
@@ -412,9 +403,12 @@ impl Cache {
         let changed = self
             .namespaces
             .apply_event(event, |namespace| Some(CachedNamespace::read(namespace)));
-        effects
-            .namespaces
-            .extend(changed.into_iter().map(|changed| changed.id.name));
+        for ObjectChange { id, before } in changed {
+            if self.is_labelled(&id.name) != before.is_some_and(|before| before.has_failover_label) {
+                self.label_changed(&id.name, effects);
+            }
+            effects.namespaces.insert(id.name);
+        }
         if self.initial_reported && self.is_leaving() != was_leaving {
             for (_, export) in self.exports.iter() {
                 let key = &export.manifest.key;

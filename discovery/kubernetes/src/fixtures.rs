@@ -379,6 +379,8 @@ impl Server {
                 self.cache.slice_written(&object, &mut effects);
             }
             Action::ApplyExportStatus { .. }
+            | Action::CreateExport { .. }
+            | Action::DeleteExport(_)
             | Action::ApplyProperty { .. }
             | Action::ApplyReleasedPorts { .. }
             | Action::ApplySidecarSettings(_)

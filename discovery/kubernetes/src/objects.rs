@@ -3,6 +3,7 @@
 //!
 //! Fields that the API server or other field managers add are not in these types.
 
+pub mod export;
 pub mod import;
 pub mod pods;
 pub mod service;

@@ -13,15 +13,16 @@ use serde_json::{Value, json};
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName, ServicePort};
 use tombolo_discovery::manifest::api::{self, NO_LINE};
 pub(crate) use tombolo_discovery::manifest::api::{family, port_number, protocol};
-use tombolo_discovery::manifest::{ExportManifest, PolicyManifest, ServiceManifest, SliceManifest};
+pub use tombolo_discovery::manifest::{ExportManifest, ServiceKind, ServiceManifest};
+use tombolo_discovery::manifest::{PolicyManifest, SliceManifest};
 use tombolo_traffic::Kind;
 use tombolo_traffic_api::read::unknown_fields;
 use tombolo_traffic_api::{Finding, Object};
 
 use crate::api::ServiceExport;
 use crate::api::well_known::{
-    HEALTH_PATH_OF, KUBERNETES_SLICE_MANAGER, MANAGED_BY, SERVICE_NAME, SLICE_MANAGED_BY, SLICE_MANAGER,
-    TOMBOLO,
+    EDGE_LABEL, HEALTH_PATH_OF, KUBERNETES_SLICE_MANAGER, MANAGED_BY, SERVICE_NAME, SLICE_MANAGED_BY,
+    SLICE_MANAGER, TOMBOLO,
 };
 
 /// Annotation with the object as `kubectl apply` sent it. The API server drops unknown fields from the object itself, and a rule
@@ -110,6 +111,7 @@ pub fn service(service: &Service) -> Result<ServiceManifest, InvalidObject> {
         ingress: ingress.map(|name| ServiceKey::new(manifest.key.namespace.clone(), name)),
         cluster_ips: assigned.filter_map(|address| address.parse().ok()).collect(),
         external_ips: external_ips(service),
+        is_of_gateway: label(&service.metadata, EDGE_LABEL).is_some(),
         ..manifest
     })
 }

@@ -15,6 +15,7 @@
 
 mod conditions;
 mod gateway_ports;
+mod label;
 mod slices;
 
 use std::collections::BTreeSet;
@@ -39,6 +40,8 @@ use crate::objects::{
     ObjectIdentity, Observed, OwnImport, OwnImportStatus, OwnService, OwnSlice, Role, SelectedPods,
 };
 use crate::ports::{PortAllocator, Record};
+
+pub use label::Owner;
 
 /// One write to the API server.
 #[derive(Debug, Clone, PartialEq)]
@@ -99,6 +102,15 @@ pub enum Action {
         /// Expected UID and resourceVersion.
         identity: ObjectIdentity,
     },
+    /// Create the ServiceExport that the label of its namespace asks for. An existing one stays as it is.
+    CreateExport {
+        /// The Service.
+        key: ServiceKey,
+        /// Its UID.
+        service_uid: String,
+    },
+    /// Delete such a ServiceExport, if the API server confirms that the label no longer asks for it.
+    DeleteExport(ServiceKey),
     /// Update the conditions of a ServiceExport.
     ApplyExportStatus {
         /// The ServiceExport.
@@ -147,6 +159,8 @@ impl Action {
             Self::ApplySlice(_) | Self::RewriteSlice { .. } => "apply_slice",
             Self::DeleteSlice { .. } => "delete_slice",
             Self::DeleteInvalidSlice { .. } => "clear_stray",
+            Self::CreateExport { .. } => "create_export",
+            Self::DeleteExport(_) => "delete_export",
             Self::ApplyExportStatus { .. } => "apply_export_status",
             Self::ApplyProperty { .. } => "apply_property",
             Self::ApplyReleasedPorts { .. } => "apply_released_ports",
@@ -181,6 +195,8 @@ pub struct PlanInput<'a> {
     pub owned: OwnObjects<'a>,
     /// The ServiceExport of the service.
     pub export: Option<&'a CachedExport>,
+    /// The user's Service with this name. None if the agent may not write ServiceExports.
+    pub owner: Option<Owner<'a>>,
     /// The pods that the Service with this name selects.
     pub service_pods: Option<&'a SelectedPods>,
     /// The Service with this name, if its name fails over to other clusters.
@@ -260,6 +276,7 @@ pub fn plan(input: &PlanInput<'_>, replica_role: &mut ReplicaRole<'_>) -> Plan {
     }
     if let ReplicaRole::Leader { .. } = replica_role {
         plan.actions.extend(conditions::of_export(input));
+        plan.actions.extend(label::export_write(input));
     }
     plan
 }

@@ -72,6 +72,8 @@ pub struct ReconcilerConfig {
     pub system: Namespace,
     /// Whether local endpoints are preferred. An import can override this.
     pub local_first: bool,
+    /// Whether the agent creates the ServiceExports of namespaces with the label for failover.
+    pub write_exports: bool,
     /// Whether policies of Istio apply.
     pub istio_kinds: bool,
     /// Taints and conditions that announce the end of a node.

@@ -58,6 +58,23 @@ struct Spec {
     exported_annotations: BTreeMap<String, String>,
 }
 
+impl ExportManifest {
+    /// An export without settings.
+    pub(super) fn plain(key: ServiceKey, line: u32) -> Self {
+        Self {
+            line,
+            key,
+            uid: None,
+            created_ms: None,
+            labels: BTreeMap::new(),
+            annotations: BTreeMap::new(),
+            loss_policy: LossPolicy::default(),
+            subset_labels: subset_labels(None),
+            scale: None,
+        }
+    }
+}
+
 pub(super) fn read(document: &Document<'_>) -> Result<ExportManifest, Problem> {
     let raw: Raw = document.parse()?;
     let key = raw.metadata.key();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde::Deserialize;
+use tombolo_clusterset::model::app_protocol::is_http;
 use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::model::export::{MAX_PORTS, SessionAffinity};
 use tombolo_clusterset::model::name::excerpt;
@@ -61,6 +62,10 @@ pub struct ServiceManifest {
     pub traffic_distribution: String,
     /// The value of [`FAILOVER_ANNOTATION`].
     pub failover: Option<String>,
+    /// Whether its namespace has the label for failover.
+    pub is_in_labelled_namespace: bool,
+    /// Whether it belongs to an ingress or egress gateway. None in files does.
+    pub is_of_gateway: bool,
     /// The ingress gateway behind it, if that has a health path. None in files.
     pub ingress: Option<ServiceKey>,
 }
@@ -69,7 +74,17 @@ impl ServiceManifest {
     /// Whether its name reaches other clusters while it has no ready endpoint.
     #[must_use]
     pub fn fails_over(&self) -> bool {
-        self.kind == ServiceKind::ClusterIp && self.failover.as_deref() == Some(FAILOVER_CLUSTERSET)
+        self.fails_over_if(self.is_in_labelled_namespace)
+    }
+
+    /// The same in a namespace with or without the label. The annotation decides first, and a mistake in it keeps the Service local.
+    #[must_use]
+    pub fn fails_over_if(&self, is_labelled: bool) -> bool {
+        let has_opted_in = match self.failover.as_deref() {
+            Some(value) => value == FAILOVER_CLUSTERSET,
+            None => is_labelled && !self.is_of_gateway && self.ports.iter().all(is_http),
+        };
+        has_opted_in && self.kind == ServiceKind::ClusterIp
     }
 }
 
@@ -214,6 +229,8 @@ impl<Text: Default + Into<String>> Raw<Text> {
             ports,
             cluster_ips: cluster_ip.into_iter().collect(),
             external_ips: Vec::new(),
+            is_in_labelled_namespace: false,
+            is_of_gateway: false,
             ingress: None,
             ip_families,
             session_affinity,

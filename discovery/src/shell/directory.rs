@@ -319,7 +319,7 @@ fn parse_files(files: &mut BTreeMap<String, KnownFile>, remembered: &mut Remembe
         }
     }
     remembered.retain(|name| invalid.contains(name));
-    manifests
+    manifests.with_label_exports()
 }
 
 /// Reads `directory` once.
@@ -330,7 +330,7 @@ pub fn read_once(directory: &Path) -> io::Result<Manifests> {
     let (files, skipped) = read_files(directory)?;
     Ok(Manifests {
         skipped,
-        ..read(&files)
+        ..read(&files).with_label_exports()
     })
 }
 

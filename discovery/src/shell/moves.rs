@@ -177,7 +177,8 @@ fn warning(moved: &Move, count: &Count) -> ClusterProblem {
                     "open connections to {service} stay in {to}, although {from} serves new ones"
                 ),
                 advice: format!(
-                    "to close them, add `{FAILBACK_ANNOTATION}: 30s` to `exportedAnnotations` of the ServiceExport"
+                    "to close them, add `{FAILBACK_ANNOTATION}: 30s` to `exportedAnnotations` of the ServiceExport; \
+                     if each cluster has its own data, their clients then switch stores again"
                 ),
                 is_warning: true,
             };

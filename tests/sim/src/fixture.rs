@@ -103,6 +103,8 @@ pub fn change(manifests: &mut Manifests, number: usize, rng: &mut StdRng) -> Str
         internal_traffic_policy: "Cluster".to_owned(),
         traffic_distribution: String::new(),
         failover: None,
+        is_in_labelled_namespace: false,
+        is_of_gateway: false,
         ingress: None,
     };
     let policies = [

@@ -183,7 +183,7 @@ impl Operator {
                 cluster,
                 schedule: Schedule {
                     latency_budget: None,
-                    rules: Rules::PublicCalls,
+                    rules: Rules::LostPublicCalls,
                     steps: [&[50, 0][..], &[0], &[0], &[10], &[50, 100]][choice].to_vec(),
                     step_duration: Duration::from_secs(1),
                     error_budget,

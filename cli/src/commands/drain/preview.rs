@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tombolo_clusterset::model::app_protocol::is_http;
 use tombolo_clusterset::model::endpoint::ready_pods;
 use tombolo_clusterset::model::pod_name::has_named_pods;
 use tombolo_clusterset::model::policy::ineffective_annotation;
@@ -10,9 +11,11 @@ use tombolo_clusterset::operations::drain::{Exporters, Requirement, Schedule, ou
 use tombolo_clusterset::{ClusterId, ClusterView, Export, shortened_list};
 
 use super::DrainTarget;
+use super::own_names::OwnNames;
 use super::report::{brokers_note, outdated_note};
 use super::routes;
 use crate::commands::get::text_or_dash;
+use crate::commands::survival::SPLIT_STORE;
 use crate::operator::view::View;
 use crate::output::{Tone, paint, table};
 
@@ -36,6 +39,8 @@ pub(super) struct Preview {
     unchecked: Vec<String>,
     /// The brokers that run in the cluster, if `--context` names it.
     brokers: Vec<String>,
+    /// The calls to own names; null if no `--context` names the cluster.
+    own_names: Option<OwnNames>,
 }
 
 #[derive(Debug, Serialize)]
@@ -57,6 +62,8 @@ struct Service {
     follows_drains: bool,
     /// Whether clients can call its pods by name. Such calls stay.
     named_pods: bool,
+    /// Whether it has no HTTP or gRPC port, and other clusters export it too.
+    store: bool,
     /// An annotation of its export that has no effect; else null.
     warning: Option<String>,
     /// For each cluster in `to` where another tool manages the replicas: the risk and the remedy.
@@ -111,6 +118,7 @@ impl Preview {
                 .filter(is_unchecked)
                 .map(ToString::to_string)
                 .collect(),
+            own_names: watched.own_names.clone(),
             services,
             obstacles,
         }
@@ -128,6 +136,9 @@ impl Preview {
                     Tone::Warn,
                     &format!("some calls stay: {}", shortened_list(&one.routes, NAMED_MAX)),
                 ),
+                (None, true) if one.store && !one.named_pods && one.warning.is_none() => {
+                    paint(Tone::Warn, SPLIT_STORE)
+                }
                 (None, true) if one.to.is_empty() => "it has no ready endpoint here".to_owned(),
                 (None, true)
                     if one.warning.is_none()
@@ -165,6 +176,15 @@ impl Preview {
                 }),
             );
         }
+        if let Some(own_names) = &self.own_names {
+            lines.extend(own_names.survival.text());
+            lines.extend(
+                own_names
+                    .warnings
+                    .iter()
+                    .map(|warning| paint(Tone::Warn, warning)),
+            );
+        }
         if !self.brokers.is_empty() {
             lines.push(paint(Tone::Warn, &brokers_note(&self.cluster, &self.brokers)));
         }
@@ -172,7 +192,7 @@ impl Preview {
         if !self.unchecked.is_empty() {
             let clusters = shortened_list(&self.unchecked, NAMED_MAX);
             lines.push(format!(
-                "routes were not checked in {clusters}; name each Kubernetes cluster with --context"
+                "routes and own names were not checked in {clusters}; name each Kubernetes cluster with --context"
             ));
         }
         lines.push(match self.is_possible {
@@ -240,6 +260,7 @@ fn services(view: &View, cluster: &ClusterId, last_percent: u8) -> Vec<Service> 
             service: key.to_string(),
             to: receivers.map(ToString::to_string).collect(),
             follows_drains: outlook.is_some(),
+            store: exports.len() > 1 && own.is_some_and(|export| !export.spec.ports.iter().any(is_http)),
             named_pods: own.is_some_and(|export| has_named_pods(&export.spec, &export.slices)),
             obstacle: outlook.and_then(|outlook| Some(outlook.obstacle?.to_string())),
         }

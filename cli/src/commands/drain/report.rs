@@ -7,6 +7,7 @@ use tombolo_clusterset::operations::drain::{Drain, End, PUBLIC_WAIT_MAX, Rules, 
 use tombolo_clusterset::operations::evidence::Tally;
 use tombolo_clusterset::{ClusterId, shortened_list};
 
+use super::own_names::OwnNames;
 use super::{DrainTarget, routes};
 use crate::commands::counts::{Counts, evidence};
 use crate::commands::remainder::Remainder;
@@ -61,6 +62,8 @@ pub(super) struct DrainResult {
     excepted: Vec<String>,
     /// Services with a route whose subset only this cluster has.
     pinned: Vec<String>,
+    /// The calls to own names; null if no `--context` names the cluster.
+    own_names: Option<OwnNames>,
     /// What still arrives; null unless the cluster accepts no calls.
     pub(super) remainder: Option<Remainder>,
     #[serde(skip)]
@@ -152,6 +155,19 @@ impl Progress {
     }
 }
 
+/// Why `drain` does not show that the moved calls work.
+fn doubt_about(drain: &Drain) -> Option<String> {
+    let unproven: Vec<String> = drain.unproven().iter().map(ToString::to_string).collect();
+    let of_services = (!unproven.is_empty()).then(|| {
+        let services = shortened_list(&unproven, NAMED_MAX);
+        format!("callers of {services} had no success in the last step; check whether they hang or fail")
+    });
+
+    public_doubt(&unjudged_public_calls(drain))
+        .or_else(|| doubt(&drain.cluster, drain.lowers_share(), &drain.tallies).map(str::to_owned))
+        .or(of_services)
+}
+
 /// Why `tallies`, the baseline first, do not show that the moved calls work.
 fn doubt(cluster: &ClusterId, lowers_share: bool, tallies: &[Tally]) -> Option<&'static str> {
     let served = tallies.iter().skip(1).flat_map(|tally| &tally.served);
@@ -193,7 +209,7 @@ fn switch_off_line(cluster: &str, brokers: Option<&[String]>) -> String {
     match brokers {
         Some([]) => format!("{unused}, so you can switch {cluster} off"),
         None => format!(
-            "{unused}, so you can switch {cluster} off, unless it runs brokers; `--context` checks that"
+            "{unused}, so you can switch {cluster} off, unless it runs brokers or its pods call Services by their own names; `--context` checks that"
         ),
         Some(brokers) => paint(
             Tone::Warn,
@@ -214,7 +230,8 @@ fn rules_note(rules: Rules) -> Option<String> {
         Rules::Failures => ("0.4", "statuses below 500, missing answers and latency"),
         Rules::AllAnswers => ("0.5", "latency and single callers"),
         Rules::MovedCalls => ("0.6", "public calls that move after the last step"),
-        Rules::PublicCalls => return None,
+        Rules::PublicCalls => ("0.7", "public calls that reach no cluster"),
+        Rules::LostPublicCalls => return None,
     };
 
     Some(format!(
@@ -242,12 +259,13 @@ impl DrainResult {
         let unjudged = last.map(unjudged_public_calls).unwrap_or_default();
 
         Self {
-            doubt: public_doubt(&unjudged),
+            doubt: last.and_then(doubt_about),
+            own_names: watched.own_names.clone(),
             unjudged,
             excepted: excepted.map(|export| export.key.to_string()).collect(),
             pinned: pinned.keys().map(ToString::to_string).collect(),
             remainder: None,
-            rules: Rules::PublicCalls,
+            rules: Rules::LostPublicCalls,
             brokers: watched
                 .view
                 .of_cluster(&watched.cluster)
@@ -280,15 +298,8 @@ impl DrainResult {
             Some(End::Cancelled) => ("cancelled", None),
             Some(End::Completed) | None => ("completed", None),
         };
-        let unproven: Vec<String> = drain.unproven().iter().map(ToString::to_string).collect();
-        let of_services = (!unproven.is_empty()).then(|| {
-            let services = shortened_list(&unproven, NAMED_MAX);
-            format!("callers of {services} had no success in the last step; check whether they hang or fail")
-        });
         let unjudged = unjudged_public_calls(drain);
-        let doubt = public_doubt(&unjudged)
-            .or_else(|| doubt(&drain.cluster, drain.lowers_share(), &drain.tallies).map(str::to_owned))
-            .or(of_services);
+        let doubt = doubt_about(drain);
 
         Self {
             unjudged,
@@ -307,6 +318,9 @@ impl DrainResult {
     pub(super) fn text(&self) -> String {
         let cluster = &self.cluster;
         let state = match (&self.remainder, self.accepted_percent) {
+            (Some(remainder), _) if remainder.is_empty() && self.has_own_callers() => {
+                format!("{cluster} accepts 0 % of its calls, but some of its own callers stay")
+            }
             (Some(remainder), _) => remainder.headline(cluster),
             (None, ALL_PERCENT) => format!("{cluster} accepts all calls"),
             (None, percent) => format!("{cluster} accepts {percent} % of its calls"),
@@ -319,7 +333,7 @@ impl DrainResult {
             return format!("{}: {reason}\n{state}", paint(Tone::Bad, self.result));
         }
 
-        let is_clean = self.remainder.as_ref().is_none_or(Remainder::is_empty);
+        let is_clean = self.remainder.as_ref().is_none_or(Remainder::is_empty) && !self.has_own_callers();
         let mut lines = vec![paint(if is_clean { Tone::Good } else { Tone::Warn }, &state)];
         lines.extend(self.remainder.iter().flat_map(Remainder::lines));
 
@@ -347,7 +361,7 @@ impl DrainResult {
         lines.join("\n")
     }
 
-    /// Whether nothing arrives, not even an exception, and no service has stayed.
+    /// Whether the moved calls work, nothing arrives, not even an exception, and no service or caller has stayed.
     fn is_unused(&self) -> bool {
         let is_silent = self
             .remainder
@@ -358,9 +372,20 @@ impl DrainResult {
             &self.excepted,
             &self.pinned,
             &self.outdated_members,
-            &self.unjudged,
         ];
-        is_silent && kept.iter().all(|names| names.is_empty())
+        is_silent
+            && self.doubt.is_none()
+            && !self.has_own_callers()
+            && kept.iter().all(|names| names.is_empty())
+    }
+
+    /// Whether callers of own names stay.
+    fn has_own_callers(&self) -> bool {
+        let own_names = self
+            .own_names
+            .as_ref()
+            .filter(|_| self.accepted_percent < ALL_PERCENT);
+        own_names.is_some_and(|names| !names.warnings.is_empty())
     }
 
     fn warnings(&self) -> impl Iterator<Item = String> {
@@ -380,7 +405,9 @@ impl DrainResult {
             }),
             outdated_note(&self.outdated_members).filter(|_| is_lowered),
         ];
-        warnings.into_iter().flatten()
+        let own_names = self.own_names.iter().filter(move |_| is_lowered);
+        let own_names = own_names.flat_map(|names| names.warnings.iter().chain(&names.survival.notes));
+        warnings.into_iter().flatten().chain(own_names.cloned())
     }
 }
 

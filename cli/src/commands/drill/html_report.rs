@@ -41,6 +41,14 @@ pub(super) fn html(result: &DrillResult) -> String {
             format!("<span>{}</span>", escape(&result.why))
         },
     );
+    for note in result
+        .names
+        .iter()
+        .flat_map(|names| &names.notes)
+        .flat_map(|note| note.lines())
+    {
+        let _ = writeln!(page, "<p class=\"sub\">{}</p>", escape(note));
+    }
     if let Some(real) = &result.real_calls {
         page.push_str("<h2>Real calls</h2>\n<ul>\n");
         for (name, value) in &real.figures {

@@ -11,6 +11,7 @@ use tombolo_wire::v1;
 
 use super::description::what_fails;
 use super::dns_watch::{DnsObservation, DnsWatch, resolves_to_endpoints};
+use super::names::Names;
 use super::plan;
 use super::real_calls::{self, RealCalls};
 use super::standby::{self, Standby};
@@ -42,6 +43,8 @@ pub(super) struct Observations {
     /// None for `http-fault`.
     pub(super) real_calls: Option<RealCalls>,
     pub(super) standby: Vec<Standby>,
+    /// What the command has read about the names of the service.
+    pub(super) names: Option<Names>,
 }
 
 /// The killed processes and the time of the kill.
@@ -110,6 +113,7 @@ pub(super) async fn run(
         dns,
         real_calls,
         standby,
+        names: None,
     })
 }
 

@@ -13,6 +13,7 @@ use tombolo_wire::v1;
 use super::description::what_fails;
 use super::dns_watch::{DnsObservation, relative_to_report};
 use super::fault_result::FaultResult;
+use super::names::Names;
 use super::observe::Observations;
 use super::plan;
 use super::real_calls::RealCallsResult;
@@ -76,6 +77,8 @@ pub(super) struct DrillResult {
     pub(super) real_calls: Option<RealCallsResult>,
     /// The pods that Tombolo had to add in other clusters.
     pub(super) standby: Vec<Standby>,
+    /// What the verdict covers.
+    pub(super) names: Option<Names>,
 }
 
 /// The requests that ended within one bar of the timeline.
@@ -101,6 +104,7 @@ impl DrillResult {
             dns,
             real_calls,
             standby,
+            names,
         } = observations;
         let drill = match killed {
             Some(killed) => plan::with_failure_at_kill(drill, report.received_unix_us, killed.at_unix_us),
@@ -131,6 +135,15 @@ impl DrillResult {
             error => DrillVerdict::Inconclusive {
                 why: format!("{} could not send requests: {error}", drill.from),
             },
+        };
+        let has_real_calls = real_calls
+            .as_ref()
+            .is_some_and(|real| real.calls.failure.total.calls > 0);
+        let own = match names.as_ref().and_then(|names| names.doubt) {
+            Some(why) if own == DrillVerdict::Passed && !has_real_calls => {
+                DrillVerdict::Inconclusive { why: why.to_owned() }
+            }
+            _ => own,
         };
         let (verdict, why) = verdict_and_reason(&match real_calls {
             Some(real) => judge_real_calls(own, &real.calls, &drill.target, real.latency_budget),
@@ -181,6 +194,7 @@ impl DrillResult {
             http_fault,
             real_calls: real_calls.as_ref().map(|real| real.result(&drill)),
             standby: standby.clone(),
+            names: names.clone(),
         }
     }
 
@@ -195,6 +209,7 @@ impl DrillResult {
             "" => paint(tone, self.verdict),
             why => format!("{}: {why}", paint(tone, self.verdict)),
         }];
+        lines.extend(self.names.iter().flat_map(|names| names.notes.clone()));
         let row = |(name, value): &(&str, String)| format!("  {name:24}{value}");
 
         if self.real_calls.is_some() {
@@ -387,6 +402,7 @@ pub(super) mod tests {
             dns: DnsObservation::NotNeeded,
             real_calls: None,
             standby: Vec::new(),
+            names: None,
         }
     }
 
@@ -430,6 +446,54 @@ pub(super) mod tests {
 
             assert_eq!((result.verdict, result.requests_failed), (verdict, 0));
             assert!(result.text().contains(line), "{}", result.text());
+        }
+    }
+
+    #[test]
+    fn a_drill_without_evidence_about_the_own_name_is_inconclusive() {
+        use crate::commands::survival::tests::shop;
+
+        for (is_labelled, annotation, pods, http_get, verdict, note) in [
+            (
+                true,
+                None,
+                &["client"][..],
+                None,
+                "inconclusive",
+                "its other callers, such as client",
+            ),
+            (
+                true,
+                None,
+                &["client"],
+                Some("/"),
+                "passed",
+                "its other callers, such as client",
+            ),
+            (true, None, &[], None, "passed", "in other namespaces"),
+            (
+                true,
+                Some("local"),
+                &[],
+                Some("/"),
+                "inconclusive",
+                "its annotation keeps it local",
+            ),
+            (false, None, &[], None, "passed", "It does not fail over"),
+        ] {
+            let drill = Drill {
+                http_get: http_get.map(str::to_owned),
+                ..plan::tests::drill(DrillKind::ServiceDown)
+            };
+            let application = shop(is_labelled, &[("checkout", "http", annotation, 2)]);
+            let read = vec![(application, pods.iter().map(ToString::to_string).collect())];
+            let observations = Observations {
+                names: Some(Names::of(&drill, Some(Ok(read)))),
+                ..observations(None)
+            };
+
+            let text = DrillResult::of(&drill, &observations).text();
+            assert!(text.starts_with(verdict) && text.contains(note), "{text}");
         }
     }
 

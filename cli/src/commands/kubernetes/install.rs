@@ -9,6 +9,7 @@ use tombolo_install::options::InstallOptions;
 use tombolo_install::permissions::{
     AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, NODE_MODE,
     NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS, PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
+    WRITE_EXPORTS,
 };
 use tombolo_install::platform::Platform;
 use tombolo_install::shell::cluster::Cluster;
@@ -120,7 +121,11 @@ fn explain(target: &Target) -> Result<()> {
             why: permission.why,
         }
     };
-    let agent = AGENT.iter().chain(NODE_MODE).map(row("agent"));
+    let agent = AGENT
+        .iter()
+        .chain([&WRITE_EXPORTS])
+        .chain(NODE_MODE)
+        .map(row("agent"));
     let rows: Vec<Row> = agent
         .chain(EDGE.iter().map(row("edge controller")))
         .chain(WEBHOOK_KEY.iter().map(row("webhook key")))

@@ -11,7 +11,7 @@ use tombolo_install::shell::node_mode::waiting_workloads;
 use tombolo_install::shell::progress::Progress;
 use tombolo_install::shell::survey::Survey;
 use tombolo_install::shell::upgrade::upgradable;
-use tombolo_install::shell::upgrade_imports::changed_imports;
+use tombolo_install::shell::upgrade_imports::{changed_imports, changed_own_names};
 use tombolo_install::shell::upgrade_policies::changed_policies;
 use tombolo_install::upgrade_notes::moved_traffic;
 
@@ -49,6 +49,7 @@ pub(crate) async fn run(target: &Target, args: Upgrade) -> Result<ExitCode> {
     };
     let mut moved = moved_traffic(installed.from, request.options.mesh);
     moved.extend(changed_imports(&cluster, installed.from).await);
+    moved.extend(changed_own_names(&cluster, installed.from, request.options.mesh).await);
     moved.extend(changed_policies(&cluster, installed.from, &request.options).await);
     if request.options.node_mode {
         moved.extend(waiting_workloads(&cluster, installed.from).await);

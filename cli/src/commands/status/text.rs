@@ -87,6 +87,7 @@ pub(super) fn text(status: &Status) -> String {
     ));
     blocks.extend(unchecked_links(&status.clusters));
     blocks.extend(status.risks.as_deref().and_then(risks::text));
+    blocks.extend(status.own_names.text());
     let drained = &status.drains.drained;
     let drains: Vec<String> = status
         .clusters

@@ -10,6 +10,7 @@ use crate::options::InstallOptions;
 use crate::permissions::{
     AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, NODE_MODE,
     NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS, PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
+    WRITE_EXPORTS,
 };
 
 /// ServiceAccount of the pods.
@@ -21,8 +22,12 @@ pub(super) const WEBHOOK_KEY_ACCOUNT: &str = "tombolo-webhook-key";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// ServiceAccount, roles and bindings of the agent.
-pub(super) fn agent(namespace: &str) -> Vec<Object> {
-    account_with_permissions(namespace, AGENT_ACCOUNT, AGENT)
+pub(super) fn agent(namespace: &str, write_exports: bool) -> Vec<Object> {
+    let permissions = AGENT
+        .iter()
+        .copied()
+        .chain(write_exports.then_some(WRITE_EXPORTS));
+    account_with_permissions(namespace, AGENT_ACCOUNT, &Vec::from_iter(permissions))
 }
 
 /// The same for the edge controller.
@@ -54,6 +59,7 @@ pub fn installer_objects(options: &InstallOptions) -> Vec<Object> {
     let permissions: Vec<Permission> = INSTALLER
         .iter()
         .chain(AGENT)
+        .chain(options.write_exports.then_some(&WRITE_EXPORTS))
         .chain((options.priority_class.as_deref() == Some(NAME)).then_some(&PRIORITY_CLASS))
         .chain(
             (options.node_mode && options.priority_class.as_deref() == Some(NAME))

@@ -20,6 +20,8 @@ const RBAC_HEADER: &str = "{{- /* `tombolo install --explain-rbac` says why each
 
 const NAMESPACE: &str = "{{ .Release.Namespace }}";
 const ISTIO_KINDS: &str = "if .Values.mesh.istioKinds";
+/// `helm upgrade --reuse-values` leaves a new value unset.
+const WRITE_EXPORTS: &str = "if ne .Values.writeExports false";
 const NODE_AGENT: &str = "if .Values.mesh.nodeAgent";
 const NODE_MODE: &str = "if .Values.mesh.nodeMode";
 const NODE_MODE_WEBHOOKS: &str = "NODE_MODE_WEBHOOKS\n";
@@ -31,7 +33,8 @@ const KEY_IN_CLUSTER: &str = r#"if include "tombolo.keyInCluster" ."#;
 /// # Errors
 /// Never: the objects have string keys and finite numbers.
 pub fn generated_templates() -> Result<[(&'static str, String); 6], Error> {
-    let rbac = documents(&access::agent(NAMESPACE))?;
+    let of_agent = |write_exports| documents(&access::agent(NAMESPACE, write_exports));
+    let rbac = variants(WRITE_EXPORTS, &of_agent(false)?, &of_agent(true)?);
     let of_edge = block("if .Values.mesh.edge", &documents(&access::edge(NAMESPACE))?);
     let of_key = block(KEY_IN_CLUSTER, &documents(&access::webhook_key(NAMESPACE))?);
     let of_node_mode = block(NODE_MODE, &documents(&access::node_mode(NAMESPACE))?);

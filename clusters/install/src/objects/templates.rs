@@ -164,6 +164,7 @@ fn values(options: &InstallOptions) -> Value {
         "podLabels": options.pod_metadata.labels,
         "podAnnotations": options.pod_metadata.annotations,
         "localFirst": options.local_first,
+        "writeExports": options.write_exports,
         "nodeNotices": options.node_notices,
         "deniedNamespaces": options.denied_namespaces,
         "brokers": options.brokers,

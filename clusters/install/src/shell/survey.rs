@@ -31,7 +31,7 @@ use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, Object, is_our_crd};
 use crate::options::{Families, InstallOptions};
 use crate::ownership::ForeignInstallation;
 use crate::permissions::{
-    AccessReview, Scope, required_for_mesh, required_for_node_agent, required_to_install,
+    AccessReview, Scope, WRITE_EXPORTS, required_for_mesh, required_for_node_agent, required_to_install,
 };
 use crate::platform::Platform;
 use crate::preflight::{
@@ -97,7 +97,10 @@ impl Survey {
             })?;
         let missing_for_mesh = missing(cluster, namespace, required_for_mesh()).await?;
         let missing_for_node_agent = missing(cluster, namespace, required_for_node_agent()).await?;
-        let missing = missing(cluster, namespace, required_to_install()).await?;
+        let required = required_to_install()
+            .into_iter()
+            .chain(WRITE_EXPORTS.access_reviews());
+        let missing = missing(cluster, namespace, required.collect()).await?;
         let stored_options = match stored_options(cluster, namespace).await {
             Ok(stored_options) => stored_options,
             // Missing permissions are reported by the checks. After any other error, the cluster could be
@@ -164,6 +167,7 @@ impl Survey {
         let (major, minor, release) = &self.version;
         let unanswered = Finding::unanswered;
         let mut missing = self.missing.clone();
+        missing.retain(|review| options.write_exports || review.why != WRITE_EXPORTS.why);
         missing.extend(self.missing_for_mesh.iter().filter(|_| options.mesh));
         missing.extend(
             self.missing_for_node_agent

@@ -15,7 +15,7 @@ use crate::api::well_known::{EDGE_LABEL, LEAVING, MANAGED_BY, NODE_REGION, NODE_
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport, about};
 use crate::notices::has_notice;
 use crate::objects::{
-    ObjectIdentity, Observed, OwnImport, OwnImportStatus, OwnService, OwnSlice, SelectedPods,
+    ObjectIdentity, Observed, OwnImport, OwnImportStatus, OwnService, OwnSlice, SelectedPods, export,
 };
 use crate::observe::{self, InvalidObject, annotation, is_own_service, is_own_slice, label};
 use crate::peers::SILENT_REASON;
@@ -31,6 +31,8 @@ pub enum CachedService {
         pods: Option<Box<SelectedPods>>,
         /// The Gateway for which the edge controller has made it.
         edge: Option<Box<str>>,
+        /// None while it is being deleted.
+        uid: Option<Box<str>>,
     },
     /// A Service that Tombolo created.
     Own(Box<Observed<OwnService>>),
@@ -46,12 +48,23 @@ impl CachedService {
             let own = OwnService::read(service).map(|own| Observed::new(own, &service.metadata));
             return Ok(own.map(|own| Self::Own(Box::new(own))));
         }
+        let meta = &service.metadata;
+        let uid = meta.uid.as_deref().filter(|_| meta.deletion_timestamp.is_none());
         let pods = service.spec.as_ref().and_then(SelectedPods::from_spec);
         Ok(Some(Self::Foreign {
             manifest: Box::new(observe::service(service)?),
             pods: pods.map(Box::new),
             edge: edge_of(service).map(Box::from),
+            uid: uid.map(Box::from),
         }))
+    }
+
+    /// The manifest, if it is a user's Service.
+    pub(super) fn of_user(&self) -> Option<&ServiceManifest> {
+        match self {
+            Self::Foreign { manifest, .. } => Some(manifest),
+            Self::Own(_) => None,
+        }
     }
 
     /// The Gateway that it belongs to.
@@ -150,6 +163,8 @@ pub struct CachedExport {
     pub warning: Option<String>,
     /// The conditions in its status.
     pub conditions: Vec<ApiCondition>,
+    /// Whether the agent has created it, and no user has taken it over.
+    pub is_ours: bool,
 }
 
 impl CachedExport {
@@ -163,6 +178,7 @@ impl CachedExport {
         Ok(Self {
             manifest,
             warning,
+            is_ours: export::is_ours(&export.metadata),
             conditions: status.map(|status| status.conditions.clone()).unwrap_or_default(),
         })
     }
@@ -197,6 +213,8 @@ pub struct CachedNamespace {
     pub active: bool,
     /// Whether its annotation says that the cluster is leaving the clusterset. Only used for the system namespace.
     pub leaving: bool,
+    /// Whether its Services are exported, and fail over.
+    pub has_failover_label: bool,
 }
 
 impl CachedNamespace {
@@ -206,6 +224,7 @@ impl CachedNamespace {
         Self {
             active: namespace.metadata.deletion_timestamp.is_none(),
             leaving: annotation(&namespace.metadata, LEAVING) == Some("true"),
+            has_failover_label: export::has_failover_label(namespace),
         }
     }
 }

@@ -4,23 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
 use tombolo_clusterset::model::snapshot::GatewayPort;
-use tombolo_clusterset::{ClusterId, Locality, Namespace, Readiness, ServiceKey, ServicePort};
+use tombolo_clusterset::{ClusterId, Locality, Namespace, ServiceKey, ServicePort};
 use tombolo_discovery::manifest::ServiceManifest;
 
 use super::entries::{CachedExport, CachedProperty, CachedService, CachedSlice};
 use super::store::ObjectId;
 use super::{Cache, OwnObjects, id_of};
 use crate::api::well_known::derived_service;
-use crate::desired::failover::FailoverService;
 use crate::objects::{Consumer, ObjectIdentity, Observed, OwnService, OwnSlice, Role, SelectedPods};
 
 impl Cache {
-    /// Every service that is exported or has objects of Tombolo.
+    /// Every service that is exported, needs an export, or has objects of Tombolo.
     pub fn all_keys(&self) -> impl Iterator<Item = ServiceKey> + '_ {
         let exports = self.exports.iter().map(|(_, export)| &export.manifest.key);
         let imports = self.imports.iter().map(|(_, import)| &import.own.object.key);
         let slices = self.own_slices.keys();
         let services = self.own_derived.iter().chain(self.own_stand_ins.keys());
+        let exports = exports.chain(self.services_that_need_exports());
         let all: BTreeSet<&ServiceKey> = exports.chain(imports).chain(slices).chain(services).collect();
         all.into_iter().cloned()
     }
@@ -149,43 +149,13 @@ impl Cache {
     }
 
     pub(super) fn user_service(&self, key: &ServiceKey) -> Option<&ServiceManifest> {
-        match self.services.get(&id_of(key)) {
-            Some(CachedService::Foreign { manifest, .. }) => Some(manifest),
-            _ => None,
-        }
+        self.services.get(&id_of(key))?.of_user()
     }
 
     /// The ports of the user's Service `key`.
     #[must_use]
     pub fn service_ports(&self, key: &ServiceKey) -> Option<&Vec<ServicePort>> {
         self.user_service(key).map(|service| &service.ports)
-    }
-
-    /// The user's Service `key`, if its name fails over to other clusters.
-    #[must_use]
-    pub fn failover_service(&self, key: &ServiceKey) -> Option<FailoverService<'_>> {
-        let service = self.user_service(key).filter(|service| service.fails_over())?;
-        let slices = self.slices_of_service(key);
-        let mut endpoints = slices.flat_map(|(_, slice)| &slice.manifest.slice.endpoints);
-        Some(FailoverService {
-            ports: &service.ports,
-            families: &service.ip_families,
-            has_ready_endpoint: endpoints.any(|endpoint| endpoint.readiness == Readiness::Ready),
-        })
-    }
-
-    /// The Services whose annotation for failover has no effect.
-    #[must_use]
-    pub fn services_with_invalid_failover(&self) -> Vec<&ServiceKey> {
-        let invalid = self.services.iter().filter_map(|(_, service)| match service {
-            CachedService::Foreign { manifest, .. }
-                if manifest.failover.is_some() && !manifest.fails_over() =>
-            {
-                Some(&manifest.key)
-            }
-            _ => None,
-        });
-        invalid.collect()
     }
 
     /// The pods that the Service `key` selects. None if it has no selector or does not exist.

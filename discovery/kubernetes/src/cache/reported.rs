@@ -24,7 +24,14 @@ impl Cache {
         }
     }
 
-    /// Stores a ServiceExport whose status this process wrote.
+    /// Removes a ServiceExport that this process deleted.
+    pub fn export_deleted(&mut self, id: &ObjectId, uid: &str, effects: &mut Effects) {
+        if let Some(changed) = self.exports.remove_deleted(id, uid) {
+            self.export_changed(changed, effects);
+        }
+    }
+
+    /// Stores a ServiceExport that this process wrote.
     pub fn export_written(&mut self, export: &ServiceExport, effects: &mut Effects) {
         let read = |export: &ServiceExport| CachedExport::read(export).ok();
         if let Some(changed) = self.exports.insert_written(export, read) {
@@ -90,12 +97,8 @@ impl Cache {
 
     /// The current state of a Service and its slices.
     fn service_changes(&self, key: &ServiceKey) -> Vec<Change> {
-        let mut changes = Vec::new();
-        if let Some(CachedService::Foreign { manifest, .. }) = self.services.get(&id_of(key)) {
-            changes.push(Change::Service(key.clone(), Some(manifest.clone())));
-        }
-        changes.extend(self.slice_changes(key));
-        changes
+        let service = self.user_service(key).map(|service| self.service_change(service));
+        service.into_iter().chain(self.slice_changes(key)).collect()
     }
 
     fn slice_changes(&self, key: &ServiceKey) -> impl Iterator<Item = Change> {
@@ -149,10 +152,10 @@ impl Cache {
     }
 
     fn changes_of_all_services(&self) -> impl Iterator<Item = Change> {
-        let services = self.services.iter().filter_map(|(_, service)| match service {
-            CachedService::Foreign { manifest, .. } => Some(&manifest.key),
-            CachedService::Own(_) => None,
-        });
+        let services = self
+            .services
+            .iter()
+            .filter_map(|(_, service)| Some(&service.of_user()?.key));
         let keys: BTreeSet<&ServiceKey> = services.chain(self.user_slices.keys()).collect();
         keys.into_iter().flat_map(|key| self.service_changes(key))
     }

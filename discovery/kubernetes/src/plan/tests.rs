@@ -41,6 +41,7 @@ impl Replica {
         let settings = settings();
         let ports = http();
         let input = PlanInput {
+            owner: None,
             silent_pods: &std::collections::BTreeSet::new(),
             key: &key,
             owned: server.cache.owned_objects(&key),
@@ -121,6 +122,8 @@ fn describe(action: &Action) -> String {
         Action::DeleteSlice { id, .. } => format!("-slice {}", origin(&short(&id.name))),
         Action::DeleteInvalidSlice { id, .. } => format!("-invalid {}", id.name),
         Action::ApplyExportStatus { .. } => "+export".into(),
+        Action::CreateExport { .. } => "+label export".into(),
+        Action::DeleteExport(_) => "-label export".into(),
         Action::ApplyProperty { .. } => "+property".into(),
         Action::ApplyReleasedPorts { .. } => "+released".into(),
         Action::ApplySidecarSettings(_) => "+settings".into(),

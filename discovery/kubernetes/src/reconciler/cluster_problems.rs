@@ -1,6 +1,6 @@
 //! Problems of the whole cluster, for operators.
 
-use tombolo_clusterset::model::policy::{FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET};
+use tombolo_clusterset::model::policy::{FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET, FAILOVER_LOCAL};
 use tombolo_clusterset::{ServiceKey, shortened_list};
 use tombolo_discovery::platform::ClusterProblem;
 
@@ -63,7 +63,9 @@ impl Reconciler {
                 "the annotation {FAILOVER_ANNOTATION} has no effect on {}",
                 shortened_list(&invalid, PODS_NAMED)
             ),
-            advice: format!("its only value is {FAILOVER_CLUSTERSET}, and the Service needs a ClusterIP"),
+            advice: format!(
+                "its values are {FAILOVER_CLUSTERSET} and {FAILOVER_LOCAL}, and the Service needs a ClusterIP"
+            ),
             is_warning: true,
         });
         let silent = self.cache.silent_pods().map(|(pod, node)| ClusterProblem {

@@ -18,7 +18,7 @@ use crate::cache::store::ObjectId;
 use crate::cache::{Effects, WorkItem};
 use crate::failure::Failure;
 use crate::objects::Role;
-use crate::plan::{Action, Plan, PlanInput, ReplicaRole, plan};
+use crate::plan::{Action, Owner, Plan, PlanInput, ReplicaRole, plan};
 use crate::queue::{Priority, ReconcileResult};
 
 /// The writes for one work item, in order.
@@ -43,6 +43,7 @@ pub enum WriteResult {
     Slice(Box<ApiSlice>),
     SliceDeleted { id: ObjectId, uid: String },
     Export(Box<ServiceExport>),
+    ExportDeleted { id: ObjectId, uid: String },
     Property(Box<ClusterProperty>),
     Released { count: u64, map: Box<ConfigMap> },
     SidecarSettings(Box<ConfigMap>),
@@ -222,8 +223,13 @@ impl Reconciler {
         let Some(view) = self.view.clone() else {
             return Plan::default();
         };
+        let uid = self.cache.service_uid(key).filter(|_| self.config.write_exports);
         let input = PlanInput {
             key,
+            owner: uid.map(|uid| Owner {
+                uid,
+                needs_export: self.cache.needs_export(key),
+            }),
             owned: self.cache.owned_objects(key),
             export: self.cache.cached_export(key),
             service_pods: self.cache.service_pods(key),
@@ -381,6 +387,7 @@ impl Reconciler {
             WriteResult::Slice(slice) => self.cache.slice_written(&slice, &mut effects),
             WriteResult::SliceDeleted { id, uid } => self.cache.slice_deleted(&id, &uid, &mut effects),
             WriteResult::Export(export) => self.cache.export_written(&export, &mut effects),
+            WriteResult::ExportDeleted { id, uid } => self.cache.export_deleted(&id, &uid, &mut effects),
             WriteResult::Property(property) => self.cache.property_written(&property, &mut effects),
             WriteResult::Released { count, map } => {
                 if let Some(allocator) = &mut self.allocator {

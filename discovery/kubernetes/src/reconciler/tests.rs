@@ -35,6 +35,7 @@ impl Test {
             node_mode: false,
             system: Namespace::parse("tombolo-system").unwrap(),
             local_first: true,
+            write_exports: true,
             istio_kinds: false,
             pod: OwnPod {
                 name: "tombolo-1".into(),

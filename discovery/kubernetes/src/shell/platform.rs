@@ -345,6 +345,7 @@ impl Platform for Kubernetes {
                 node_mode: section.node_mode,
                 system: system.clone(),
                 local_first: section.local_first,
+                write_exports: section.write_exports,
                 istio_kinds: section.istio_kinds,
                 node_notices: section.node_notices.clone(),
                 pod,

@@ -3,24 +3,24 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace as ApiNamespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::{DynamicObject, NamespaceResourceScope};
 use kube::{Api, Client, Resource};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
-use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::{SETTINGS_CONFIG_MAP, SETTINGS_KEY};
+use tombolo_clusterset::{Namespace, ServiceKey};
 
 use crate::api::well_known::{FIELD_MANAGER, MANAGED_BY, RELEASED_PORTS, TOMBOLO};
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport};
 use crate::cache::policies::resource;
 use crate::cache::store::ObjectId;
 use crate::failure::Failure;
-use crate::objects::ObjectIdentity;
+use crate::objects::{ObjectIdentity, export};
 use crate::plan::Action;
 use crate::reconciler::WriteResult;
 
@@ -118,6 +118,18 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
             let uid = uid.clone();
             Ok(WriteResult::SliceDeleted { id, uid })
         }
+        Action::CreateExport { key, service_uid } => {
+            let api = namespaced::<ServiceExport>(client, key.namespace.as_str());
+            let params = PostParams {
+                field_manager: Some(FIELD_MANAGER.to_owned()),
+                ..PostParams::default()
+            };
+            let written = api.create(&params, &export::manifest(key, service_uid)).await;
+            Ok(WriteResult::Export(Box::new(
+                written.map_err(|error| Failure::of(&error))?,
+            )))
+        }
+        Action::DeleteExport(key) => delete_export(client, key).await,
         Action::ApplyExportStatus { key, conditions } => {
             let api = namespaced::<ServiceExport>(client, key.namespace.as_str());
             let status = json!({
@@ -168,6 +180,31 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
             Ok(WriteResult::SidecarSettings(Box::new(written)))
         }
     }
+}
+
+/// Reads the current objects first. A watch that lags must not withdraw a service, or delete an export that a user has taken over.
+async fn delete_export(client: &Client, key: &ServiceKey) -> Result<WriteResult, Failure> {
+    let id = ObjectId::new(key.namespace.as_str(), key.name.as_str());
+    let namespaces = Api::<ApiNamespace>::all(client.clone());
+    let services = namespaced::<Service>(client, &id.namespace);
+    let exports = namespaced::<ServiceExport>(client, &id.namespace);
+
+    let current = tokio::try_join!(
+        namespaces.get(&id.namespace),
+        services.get(&id.name),
+        exports.get(&id.name)
+    );
+    let (namespace, service, found) = current.map_err(|error| Failure::of(&error))?;
+    if export::is_wanted(&namespace, &service) || !export::is_ours(&found.metadata) {
+        return Err(Failure::Conflict);
+    }
+
+    let ObjectIdentity {
+        uid,
+        resource_version,
+    } = ObjectIdentity::of(&found.metadata);
+    delete::<ServiceExport>(client, &id, &uid, Some(&resource_version)).await?;
+    Ok(WriteResult::ExportDeleted { id, uid })
 }
 
 async fn apply_config_map(

@@ -19,6 +19,7 @@ mod drift;
 mod expired;
 mod exports;
 mod kinds;
+mod label;
 mod leaving;
 mod policies;
 mod propagation;

@@ -297,3 +297,44 @@ async fn policies_of_an_invalid_file_survive_restarts_until_it_is_valid_or_delet
         process.await.unwrap();
     }
 }
+
+#[test]
+fn the_label_of_a_namespace_exports_its_services_and_survives_a_typing_error() {
+    const NAMESPACE: &str = "apiVersion: v1\nkind: Namespace\nmetadata: {name: shop, labels: {tombolo.io/failover: clusterset}}\n";
+    let service = |name: &str, port: &str, annotations: &str| {
+        format!(
+            "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}, namespace: shop, annotations: {{{annotations}}}}}\n\
+             spec: {{ports: [{{name: {port}, port: 80}}]}}\n---\n"
+        )
+    };
+    let services = [
+        service("web", "http", ""),
+        service("redis", "redis", ""),
+        service("shared", "redis", "tombolo.io/failover: clusterset"),
+        service("search", "http", "tombolo.io/failover: local"),
+    ];
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("services.yaml"), services.concat()).unwrap();
+
+    let mut scanner = Scanner::default();
+    let mut exports_with = |namespace: &str| {
+        fs::write(directory.path().join("namespace.yaml"), namespace).unwrap();
+        let manifests = scanner.read_changes(directory.path()).unwrap().unwrap();
+        let web = manifests
+            .services
+            .values()
+            .find(|one| one.key.name.as_str() == "web");
+        let names = Vec::from_iter(manifests.exports.keys().map(|key| key.name.as_str()));
+        (
+            names.join(" "),
+            web.unwrap().fails_over(),
+            manifests.errors.is_empty(),
+        )
+    };
+
+    assert_eq!(exports_with(NAMESPACE), ("shared web".to_owned(), true, true));
+    let misspelt = NAMESPACE.replace("clusterset", "yes");
+    assert_eq!(exports_with(&misspelt), ("shared web".to_owned(), true, false));
+    let without = NAMESPACE.replace("tombolo.io/failover: clusterset", "");
+    assert_eq!(exports_with(&without), (String::new(), false, true));
+}

@@ -70,6 +70,8 @@ pub enum ExportValidity {
     Service,
     /// There is no Service with this name.
     NoService,
+    /// The name is that of a Service which Tombolo has derived from an import.
+    DerivedService,
     /// The type of the Service cannot be exported, for example `ExternalName`.
     InvalidType(String),
     /// The cluster's configuration denies exports from this namespace.
@@ -111,6 +113,12 @@ pub fn of_export(
             "NoService",
             "no Service of this name in this namespace; create it or delete the ServiceExport",
         ),
+        ExportValidity::DerivedService => condition(
+            ConditionType::Valid,
+            False,
+            "NoService",
+            "Tombolo has derived this Service from an import, and never exports it; delete the ServiceExport",
+        ),
         ExportValidity::InvalidType(kind) => condition(
             ConditionType::Valid,
             False,
@@ -127,14 +135,18 @@ pub fn of_export(
         ),
     };
     let ready = match (exported, publication) {
-        (ExportValidity::NoService | ExportValidity::InvalidType(_) | ExportValidity::DeniedNamespace, _) => {
-            condition(
-                ConditionType::Ready,
-                False,
-                "Failed",
-                "not exported; see the Valid condition",
-            )
-        }
+        (
+            ExportValidity::NoService
+            | ExportValidity::DerivedService
+            | ExportValidity::InvalidType(_)
+            | ExportValidity::DeniedNamespace,
+            _,
+        ) => condition(
+            ConditionType::Ready,
+            False,
+            "Failed",
+            "not exported; see the Valid condition",
+        ),
         (ExportValidity::Service, Publication::Published) => condition(
             ConditionType::Ready,
             True,

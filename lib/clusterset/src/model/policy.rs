@@ -50,11 +50,17 @@ pub const ADAPTIVE_ANNOTATION: &str = "tombolo.io/adaptive-failover";
 /// The annotation in `exportedAnnotations` that gives the pods of a headless service names without a cluster, with the value `true`.
 pub const SHORT_NAMES_ANNOTATION: &str = "tombolo.io/short-names";
 
-/// The annotation of a Service whose own name fails over to other clusters. Its value is [`FAILOVER_CLUSTERSET`].
+/// The annotation of a Service that says whether its own name fails over: [`FAILOVER_CLUSTERSET`] or [`FAILOVER_LOCAL`].
 pub const FAILOVER_ANNOTATION: &str = "tombolo.io/failover";
 
-/// The only value of [`FAILOVER_ANNOTATION`].
+/// The label of a namespace whose HTTP and gRPC Services are exported, and fail over. Its value is [`FAILOVER_CLUSTERSET`].
+pub const FAILOVER_LABEL: &str = FAILOVER_ANNOTATION;
+
+/// The value with which an own name fails over to other clusters.
 pub const FAILOVER_CLUSTERSET: &str = "clusterset";
+
+/// The value with which a Service stays local, although its namespace has [`FAILOVER_LABEL`].
+pub const FAILOVER_LOCAL: &str = "local";
 
 /// Highest value of [`MIN_READY_ANNOTATION`]: all endpoints that a clusterset can have.
 const MIN_READY_MAX: usize = 250_000;

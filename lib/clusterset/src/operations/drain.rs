@@ -72,8 +72,10 @@ pub enum Rules {
     AllAnswers,
     /// Release 0.5: outcomes and latency of the calls that moved, for each caller.
     MovedCalls,
-    /// The same, and the last step waits for public calls.
+    /// Release 0.6: the same, and the last step waits for public calls.
     PublicCalls,
+    /// The same, and public calls that reach no cluster roll it back.
+    LostPublicCalls,
 }
 
 /// A running or finished drain. One that raises the share is an undrain.
@@ -229,6 +231,11 @@ impl Drain {
         let current = self.tallies.last().filter(|_| judges_moves);
         if let Some(reason) = current.and_then(|tally| judge::harm(self, tally.services.keys(), now_ms)) {
             return self.finish(End::RolledBack(reason));
+        }
+        if let Some(lost) = self.lost_public_calls(now_ms) {
+            return self.finish(End::RolledBack(format!(
+                "{lost}; check your load balancer and DNS"
+            )));
         }
         if self.step_number() >= self.schedule.steps.len() {
             return self.finish(End::Completed);

@@ -22,6 +22,7 @@ impl From<&Schedule> for v1::DrainSchedule {
             judges_all_answers: schedule.rules >= Rules::AllAnswers,
             judges_moved_calls: schedule.rules >= Rules::MovedCalls,
             awaits_public_calls: schedule.rules >= Rules::PublicCalls,
+            judges_lost_public_calls: schedule.rules >= Rules::LostPublicCalls,
             latency_budget_ms: schedule
                 .latency_budget
                 .map(|budget| u64::try_from(budget.as_millis()).unwrap_or(u64::MAX)),
@@ -40,6 +41,7 @@ impl TryFrom<&v1::DrainSchedule> for Schedule {
                 .ok_or_else(|| InvalidField::new("error_budget", "is more than 100 %"))?,
             latency_budget: sent.latency_budget_ms.map(Duration::from_millis),
             rules: match (sent.judges_moved_calls, sent.judges_all_answers) {
+                _ if sent.judges_lost_public_calls => Rules::LostPublicCalls,
                 _ if sent.awaits_public_calls => Rules::PublicCalls,
                 (true, _) => Rules::MovedCalls,
                 (false, true) => Rules::AllAnswers,

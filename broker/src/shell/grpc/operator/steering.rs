@@ -19,7 +19,7 @@ impl OperatorService {
     ) -> Result<v1::Committed, Status> {
         let cluster = cluster_id("cluster", &request.cluster)?;
         let schedule = Schedule {
-            rules: Rules::PublicCalls,
+            rules: Rules::LostPublicCalls,
             ..Schedule::try_from(&request.schedule.unwrap_or_default()).map_err(invalid)?
         };
         let steps = schedule.steps.clone();

@@ -149,6 +149,7 @@ impl Sim {
         let settings = settings();
         let replica = &mut self.replicas[replica_index];
         let input = PlanInput {
+            owner: None,
             silent_pods: &std::collections::BTreeSet::new(),
             key: &key,
             owned: self.server.cache.owned_objects(&key),

@@ -47,7 +47,7 @@ pub(super) fn harm<'a>(
             _ if is_unknown => None,
             Rules::Failures => compat::harm(service, step.baseline, step.current, step.budgets.errors),
             Rules::AllAnswers => evidence::harm(service, step.baseline, step.current, step.budgets.errors),
-            Rules::MovedCalls | Rules::PublicCalls => step
+            Rules::MovedCalls | Rules::PublicCalls | Rules::LostPublicCalls => step
                 .harm_to_service(service)
                 .or_else(|| step.harm_to_caller(service)),
         };
@@ -55,7 +55,7 @@ pub(super) fn harm<'a>(
         outcomes.or_else(|| match rules {
             Rules::Failures | Rules::AllAnswers => wrong_share(drain, service, now),
             _ if !is_warm || step.is_rescue(service) => None,
-            Rules::MovedCalls | Rules::PublicCalls => step
+            Rules::MovedCalls | Rules::PublicCalls | Rules::LostPublicCalls => step
                 .slowness(service)
                 .or_else(|| wrong_share(drain, service, now)),
         })

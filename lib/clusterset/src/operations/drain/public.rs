@@ -4,11 +4,13 @@
 //! cluster gets more than a tenth of its usual public calls, and then for its usual duration.
 //!
 //! For example, a step takes 60 s, and DNS moves the clients after 150 s. The last step then ends after 210 s.
+//!
+//! If the calls have left for a whole step and no other cluster has got them, they are lost. The drain then rolls back.
 
 use std::fmt;
 use std::time::Duration;
 
-use super::{Drain, millis};
+use super::{Drain, Rules, millis};
 use crate::model::name::{ClusterId, ServiceKey};
 use crate::operations::evidence::{CALLS_MIN, StepTally};
 use crate::operations::gateway_health::judged_as;
@@ -18,6 +20,9 @@ pub const PUBLIC_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Calls have moved when they have fallen by this factor. Some clients ignore the TTL, and scanners ignore DNS.
 const FALL_MIN: u64 = 10;
+
+/// Calls count as lost only if a step usually has so many. Chance then leaves fewer than [`CALLS_MIN`] once in 50,000 steps.
+const LOST_MIN: u64 = 20;
 
 /// The public calls to one Gateway that another cluster has too.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +108,26 @@ impl Drain {
     /// Whether the step must go on for public calls.
     #[must_use]
     pub fn awaits_public_calls(&self, now_ms: u64) -> bool {
-        now_ms < self.public_wait_ends_ms() && !self.public_waits(now_ms).is_empty()
+        now_ms < self.public_wait_ends_ms()
+            && !self.public_waits(now_ms).is_empty()
+            && self.lost_public_calls(now_ms).is_none()
+    }
+
+    /// A busy Gateway whose calls have left the drained cluster, and reach no other one.
+    pub(super) fn lost_public_calls(&self, now_ms: u64) -> Option<PublicWait<'_>> {
+        if self.schedule.rules < Rules::LostPublicCalls {
+            return None;
+        }
+
+        let step_ms = millis(self.schedule.step_duration);
+        let baseline_ms = self.tallies.first()?.elapsed_ms.max(step_ms);
+        let is_busy = |gateway: &ServiceKey| {
+            let calls = self.public.iter().find(|calls| calls.gateway == *gateway);
+            calls.is_some_and(|calls| calls.baseline.saturating_mul(step_ms) / baseline_ms >= LOST_MIN)
+        };
+
+        let mut waits = self.public_waits(now_ms).into_iter();
+        waits.find(|wait| !wait.still_arrive && is_busy(wait.gateway))
     }
 
     /// When it stops waiting for them, milliseconds since the Unix epoch.

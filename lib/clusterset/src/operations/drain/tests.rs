@@ -12,7 +12,7 @@ fn schedule(steps: &[u8]) -> Schedule {
         step_duration: Duration::from_secs(60),
         error_budget: "1%".parse().unwrap(),
         latency_budget: None,
-        rules: Rules::PublicCalls,
+        rules: Rules::LostPublicCalls,
     }
 }
 
@@ -61,7 +61,7 @@ fn rolls_back(mut drain: Drain, baseline: [u64; 3], step: [u64; 3]) -> bool {
     has_rolled_back
 }
 
-/// The seconds of the last step, and what it has not judged. `calls` gives those of `home` and `east` in 5 s, by the second of the step.
+/// The seconds of the last step, and what it has not judged or why it has rolled back. `calls` gives those of `home` and `east` in 5 s, by the second of the step.
 fn last_step(usual: u64, calls: impl Fn(u64) -> [u64; 2]) -> (u64, String) {
     let mut drain = drain(100, &[0]);
     drain.public.push(PublicCalls::new(key("shop/public")));
@@ -80,6 +80,9 @@ fn last_step(usual: u64, calls: impl Fn(u64) -> [u64; 2]) -> (u64, String) {
         *second >= 60 && !drain.awaits_public_calls((60 + second) * 1_000)
     });
     drain.advance((60 + end.unwrap()) * 1_000);
+    if let Some(End::RolledBack(reason)) = &drain.end {
+        return (end.unwrap(), format!("rolled back: {reason}"));
+    }
     assert_eq!(drain.end, Some(End::Completed));
 
     let unjudged = drain.public_waits(u64::MAX).first().map(ToString::to_string);
@@ -96,16 +99,28 @@ fn the_last_step_waits_for_public_calls() {
     let with_strays = |second: u64| [u64::from(second.is_multiple_of(30)), 7];
     assert_eq!(last_step(7, with_strays), (60, String::new()));
 
-    for (later, reason) in [
-        ([30, 70], "have reached home"),
-        ([0, 0], "reach no other cluster"),
-    ] {
-        let (seconds, unjudged) = last_step(100, after(150, later));
-        assert!(
-            seconds == 660 && unjudged.contains(reason),
-            "{seconds} s: {unjudged}"
-        );
-    }
+    let (seconds, unjudged) = last_step(100, after(150, [30, 70]));
+    assert!(
+        seconds == 660 && unjudged.starts_with("public calls to the Gateway shop/public have reached home"),
+        "{seconds} s: {unjudged}"
+    );
+}
+
+#[test]
+fn public_calls_that_reach_no_cluster_roll_back() {
+    const LOST: &str = "public calls to the Gateway shop/public have left home, but reach no other cluster";
+    let rolled_back = format!("rolled back: {LOST}; check your load balancer and DNS");
+
+    assert_eq!(last_step(100, |_| [0, 0]), (60, rolled_back.clone()));
+    assert_eq!(
+        last_step(100, |second| [100 * u64::from(second <= 150), 0]),
+        (210, rolled_back)
+    );
+    assert_eq!(
+        last_step(1, |_| [0, 0]),
+        (660, LOST.to_owned()),
+        "a few calls may have ended by chance"
+    );
 }
 
 #[test]

@@ -1,0 +1,180 @@
+//! Which Services of a namespace survive the loss of their pods, for callers of their own names. Pure.
+//!
+//! A *store* is a Service without an HTTP or gRPC port, such as a Redis.
+
+use tombolo_clusterset::model::app_protocol::is_http;
+use tombolo_clusterset::model::policy::{
+    FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET, FAILOVER_LABEL, FAILOVER_LOCAL, LOCAL_FIRST,
+    LOCALITY_ANNOTATION,
+};
+use tombolo_clusterset::{Namespace, ServiceKey};
+use tombolo_kubernetes::observe::{ExportManifest, ServiceKind, ServiceManifest};
+
+/// One namespace of one cluster.
+#[derive(Debug, Clone)]
+pub struct Application {
+    /// Its name.
+    pub namespace: Namespace,
+    /// The value of its label for failover.
+    pub label: Option<String>,
+    /// Its Services, without aliases and those of Tombolo.
+    pub services: Vec<Service>,
+}
+
+/// One Service.
+#[derive(Debug, Clone)]
+pub struct Service {
+    /// The Service itself.
+    pub manifest: ServiceManifest,
+    /// Its ServiceExport.
+    pub export: Option<ExportManifest>,
+    /// How many other clusters export it to this one.
+    pub other_exporters: usize,
+}
+
+/// Why an own name does not fail over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Gap {
+    /// The cause.
+    pub why: String,
+    /// The step that changes it.
+    pub step: String,
+    /// Whether the team has decided so, or has no choice.
+    pub is_intended: bool,
+}
+
+impl Application {
+    /// Whether it has the label.
+    #[must_use]
+    pub fn is_labelled(&self) -> bool {
+        self.label.as_deref() == Some(FAILOVER_CLUSTERSET)
+    }
+
+    /// Whether its team wants own names to fail over. Otherwise it may call only clusterset names.
+    #[must_use]
+    pub fn has_opted_in(&self) -> bool {
+        self.label.is_some() || self.services.iter().any(|service| service.manifest.fails_over())
+    }
+}
+
+impl Service {
+    /// Namespace and name.
+    #[must_use]
+    pub fn key(&self) -> &ServiceKey {
+        &self.manifest.key
+    }
+
+    /// Whether it is a store, and each of several clusters offers its own.
+    #[must_use]
+    pub fn is_split_store(&self) -> bool {
+        self.is_store() && self.other_exporters + usize::from(self.export.is_some()) > 1
+    }
+
+    fn is_store(&self) -> bool {
+        !self.manifest.ports.iter().any(is_http)
+    }
+
+    /// Whether proxies of release 0.7 move calls to its own name while its local pods are ready.
+    #[must_use]
+    pub fn follows_results(&self) -> bool {
+        let locality = self
+            .export
+            .as_ref()
+            .and_then(|export| export.annotations.get(LOCALITY_ANNOTATION));
+        self.gap().is_none() && !self.is_store() && locality.is_none_or(|value| value != LOCAL_FIRST)
+    }
+
+    /// Whether they move all of these calls in a drain.
+    #[must_use]
+    pub fn follows_drains(&self) -> bool {
+        self.follows_results() && self.export.is_some() && self.manifest.ports.iter().all(is_http)
+    }
+
+    /// Why the label would not export it. None if it would.
+    #[must_use]
+    pub fn gap_with_label(&self) -> Option<Gap> {
+        let service = &self.manifest;
+        if service.fails_over_if(true) {
+            return None;
+        }
+
+        let include = format!("annotate it with {FAILOVER_ANNOTATION}={FAILOVER_CLUSTERSET}");
+        Some(
+            match (
+                service.failover.as_deref(),
+                service.ports.iter().find(|port| !is_http(port)),
+            ) {
+                _ if service.kind == ServiceKind::Headless => {
+                    Gap::intended("it is headless", "export it, and call its clusterset name")
+                }
+                (Some(FAILOVER_LOCAL), _) => Gap::intended("its annotation keeps it local", include),
+                (Some(_), _) => Gap::open("its annotation has an unknown value", include),
+                (None, port) => Gap::open(
+                    format!("its port {} is not declared as HTTP or gRPC", port?.port),
+                    format!("set its appProtocol, or {include} or ={FAILOVER_LOCAL}"),
+                ),
+            },
+        )
+    }
+
+    /// None if its own name fails over.
+    #[must_use]
+    pub fn gap(&self) -> Option<Gap> {
+        let service = &self.manifest;
+        let namespace = &service.key.namespace;
+        let label = format!("label the namespace {namespace} with {FAILOVER_LABEL}={FAILOVER_CLUSTERSET}");
+
+        if self.is_store() && self.export.is_some() && self.other_exporters == 0 {
+            return Some(Gap::intended(
+                "no other cluster exports this store",
+                "keep it so if all clusters share it",
+            ));
+        }
+        if !service.fails_over() {
+            return self
+                .gap_with_label()
+                .or(Some(Gap::open("it has not opted in", label)));
+        }
+        if service.internal_traffic_policy == "Local" {
+            return Some(Gap::intended(
+                "its internalTrafficPolicy is Local",
+                "set it to Cluster",
+            ));
+        }
+        if self.other_exporters > 0 {
+            return None;
+        }
+
+        let why = "no other cluster exports it to this one";
+        Some(match self.export {
+            None if service.is_in_labelled_namespace => Gap::open(
+                "the agent has not exported it",
+                "upgrade Tombolo and set `writeExports`, or create its ServiceExport in each cluster",
+            ),
+            _ if service.fails_over_if(true) && service.failover.is_none() => {
+                Gap::open(why, format!("run it in another cluster, and {label} there"))
+            }
+            _ => Gap::open(
+                why,
+                "run it in another cluster, and create its ServiceExport there",
+            ),
+        })
+    }
+}
+
+impl Gap {
+    fn open(why: impl Into<String>, step: impl Into<String>) -> Self {
+        Self {
+            why: why.into(),
+            step: step.into(),
+            is_intended: false,
+        }
+    }
+
+    fn intended(why: impl Into<String>, step: impl Into<String>) -> Self {
+        Self {
+            is_intended: true,
+            ..Self::open(why, step)
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The exports that the label of a namespace asks for.
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use serde_json::{Value, json};
+use tombolo_bed::Options;
+use tombolo_kubernetes::api::well_known::{MANAGED_BY, SERVICE_NAME};
+use tombolo_kubernetes::api::{ServiceExport, ServiceImport};
+
+use super::Stage;
+use super::exports::strings;
+use super::member::{Member, SHOP};
+use super::objects::MCS;
+
+fn label(member: &Member, value: Option<&str>) {
+    let labels = json!(value.map_or_else(|| json!({}), |value| json!({"tombolo.io/failover": value})));
+    member.apply(
+        &json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": SHOP, "labels": labels}}),
+    );
+}
+
+fn annotate(member: &Member, name: &str, value: &str) {
+    let patch = json!({"metadata": {"annotations": {"tombolo.io/failover": value}}});
+    member.edit("v1", "Service", SHOP, name, &patch);
+}
+
+fn http() -> Value {
+    json!({"ports": [{"name": "http", "port": 80, "targetPort": 8080}]})
+}
+
+fn exports(member: &Member) -> Vec<String> {
+    let all = member.list::<ServiceExport>(SHOP, "");
+    all.into_iter()
+        .filter_map(|export| export.metadata.name)
+        .collect()
+}
+
+#[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
+fn the_label_adds_exports_and_removes_only_those() {
+    let mut stage = Stage::set(Options::default());
+    let Stage {
+        east, far, replica, ..
+    } = &mut stage;
+    let mixed = json!({"ports": [{"name": "http", "port": 80}, {"name": "redis", "port": 6379}]});
+    for name in ["web", "excluded", "taken"] {
+        east.service(&format!("shop/{name}"), &http());
+    }
+    east.service(
+        "shop/rpc",
+        &json!({"ports": [{"port": 90, "appProtocol": "kubernetes.io/h2c"}]}),
+    );
+    east.service("shop/mixed", &mixed);
+    east.service("shop/included", &mixed);
+    east.service(
+        "shop/pods",
+        &json!({"clusterIP": "None", "ports": http()["ports"]}),
+    );
+    east.export("shop/own", &["10.1.0.1"]);
+    annotate(east, "excluded", "local");
+    annotate(east, "included", "clusterset");
+    east.edit(
+        "v1",
+        "Service",
+        SHOP,
+        "web",
+        &json!({"metadata": {"labels": {"app.kubernetes.io/instance": "shop"}}}),
+    );
+    far.export("shop/web", 80, &["10.2.0.1"]);
+    let failover_slices = |east: &Member| {
+        east.list::<EndpointSlice>(SHOP, &format!("{SERVICE_NAME}=web"))
+            .len()
+    };
+    east.until("the import", &1, |east| east.addresses("shop/web", "far").len());
+    assert_eq!((exports(east), failover_slices(east)), (strings(&["own"]), 0));
+
+    label(east, Some("clusterset"));
+    east.until(
+        "the exports",
+        &strings(&["included", "own", "rpc", "taken", "web"]),
+        exports,
+    );
+    east.until("the own name fails over", &1, failover_slices);
+    let export = east.get::<ServiceExport>(SHOP, "web").unwrap().metadata;
+    let owner = export.owner_references.unwrap().remove(0);
+    assert_eq!(
+        Some(owner.uid),
+        east.get::<Service>(SHOP, "web").unwrap().metadata.uid
+    );
+    assert_eq!(json!(export.labels), json!({MANAGED_BY: "tombolo"}));
+
+    // A later Service follows, and one that changes its mind leaves.
+    let settings = json!({"spec": {"exportedAnnotations": {"tombolo.io/min-ready": "2"}}});
+    east.edit(MCS, "ServiceExport", SHOP, "web", &settings);
+    east.edit(
+        MCS,
+        "ServiceExport",
+        SHOP,
+        "taken",
+        &json!({"metadata": {"labels": {MANAGED_BY: null}}}),
+    );
+    east.service("shop/later", &http());
+    annotate(east, "rpc", "local");
+    east.until(
+        "the changes",
+        &strings(&["included", "later", "own", "taken", "web"]),
+        exports,
+    );
+
+    // A new agent keeps the exports as they are, and makes up for what it has missed.
+    let uid = |east: &Member| east.get::<ServiceExport>(SHOP, "web").unwrap().metadata.uid;
+    let before = uid(east);
+    replica.stop_agent();
+    east.unexport("shop/later");
+    replica.start_agent();
+    east.until("the export again", &true, |east| {
+        exports(east).contains(&"later".to_owned())
+    });
+    let kept = east
+        .get::<ServiceExport>(SHOP, "web")
+        .unwrap()
+        .spec
+        .exported_annotations;
+    assert_eq!(
+        (uid(east), json!(kept)),
+        (before, settings["spec"]["exportedAnnotations"].clone())
+    );
+
+    label(east, None);
+    east.until("the exports of users", &strings(&["own", "taken"]), exports);
+    east.until("the own name stays local", &0, failover_slices);
+    replica.stop_agent();
+}
+
+#[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
+fn a_large_namespace_is_exported_without_repeated_writes() {
+    const SERVICES: usize = 500;
+    let mut stage = Stage::set(Options::default());
+    let Stage { east, replica, .. } = &mut stage;
+    for number in 0..SERVICES {
+        east.service(&format!("shop/s{number}"), &http());
+    }
+    let writes = |label| replica.metric("tombolo_agent_kubernetes_writes", label) as usize;
+
+    label(east, Some("clusterset"));
+    // Each wait has its own time limit, and the agent limits its rate of writes.
+    for part in (50..=SERVICES).step_by(50) {
+        east.until("the imports", &true, |east| {
+            let imports = east.list::<ServiceImport>(SHOP, "");
+            imports.iter().filter(|import| import.status.is_some()).count() >= part
+        });
+    }
+    east.until("an empty queue", &0, |_| {
+        replica.metric("tombolo_agent_kubernetes_queued", "") as usize
+    });
+
+    assert_eq!((writes("create_export"), writes("delete_export")), (SERVICES, 0));
+    assert_eq!(exports(east).len(), SERVICES, "no derived Service is exported");
+    // The export, the derived Service, the import and both statuses. An export may be pending first.
+    assert!(writes("") <= 6 * SERVICES + 10, "{} writes", writes(""));
+    replica.stop_agent();
+}
