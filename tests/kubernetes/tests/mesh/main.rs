@@ -13,6 +13,7 @@ mod edge;
 mod edge_scale;
 mod egress;
 mod end_to_end;
+mod existing_application;
 mod flagger;
 mod node_agent;
 mod node_mode;
