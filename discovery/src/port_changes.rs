@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use tombolo_clusterset::model::export::MAX_PORTS;
+use tombolo_clusterset::model::own_name;
 use tombolo_clusterset::model::policy::MTLS_ANNOTATION;
 use tombolo_clusterset::{EndpointSlice, Export, ServicePort, ServiceSpec, SlicePort};
 
@@ -54,12 +55,13 @@ pub(crate) fn translate_port_names<'a>(
 }
 
 /// The spec and slices of `export` that the gateways serve. They include the port numbers of `admitted`, the version that other
-/// clusters still use. Labels and annotations are removed, except for the one annotation that gateways and sidecars read.
+/// clusters still use. Labels and annotations are removed, except for the annotations that gateways and sidecars read.
 pub(crate) fn for_gateways(export: &Export, admitted: Option<&Export>) -> (ServiceSpec, Vec<EndpointSlice>) {
     let mut spec = export.spec.clone();
     let mut slices = export.slices.clone();
     spec.labels.clear();
-    spec.annotations.retain(|name, _| name == MTLS_ANNOTATION);
+    spec.annotations
+        .retain(|name, _| name == MTLS_ANNOTATION || own_name::ANNOTATIONS.contains(&name.as_str()));
     let Some(admitted) = admitted.filter(|admitted| admitted.uid == export.uid) else {
         return (spec, slices);
     };

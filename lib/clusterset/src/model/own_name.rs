@@ -16,8 +16,8 @@ use crate::model::policy::{
 };
 use crate::model::snapshot::{Import, Scope, Snapshot};
 
-/// The annotations of an export that decide where calls go.
-const ANNOTATIONS: [&str; 3] = [LOCALITY_ANNOTATION, MIN_READY_ANNOTATION, ADAPTIVE_ANNOTATION];
+/// The annotations of an export that decide where calls go. A snapshot keeps them in its own exports.
+pub const ANNOTATIONS: [&str; 3] = [LOCALITY_ANNOTATION, MIN_READY_ANNOTATION, ADAPTIVE_ANNOTATION];
 
 /// The import that calls to `port` of the Service `service` follow. None if they stay local first.
 #[must_use]
