@@ -188,10 +188,10 @@ impl Inbound {
             .policy()
             .map_or(self.application.is_strict, |policy| policy.is_strict)
         {
-            let silence = if self.application.probes.is_empty() {
-                SILENCE
-            } else {
+            let silence = if self.application.probes.iter().any(Probe::is_grpc) {
                 probe::PATIENCE
+            } else {
+                SILENCE
             };
             return detect::protocol(process, stream, expectation, Some(silence)).await;
         }

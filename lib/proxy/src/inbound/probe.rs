@@ -13,7 +13,7 @@ use crate::http::answer::{self, LocalResponse};
 /// The kubelet sends at most so many requests for a probe that redirects.
 pub(super) const REQUESTS_MAX: usize = 10;
 
-/// How long a port with a probe waits for a client's first bytes: the kubelet's default timeout. A gRPC server speaks first, so a
+/// How long a port with a gRPC probe waits for a client's first bytes: the kubelet's default timeout. A gRPC server speaks first, so a
 /// late probe would otherwise count as a plain TCP call.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -77,6 +77,10 @@ impl Probe {
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
+    }
+
+    pub(super) fn is_grpc(&self) -> bool {
+        &*self.target == GRPC_HEALTH
     }
 
     pub(super) fn is_https(&self) -> bool {
