@@ -11,7 +11,6 @@ use serde::Deserialize;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::mesh::{MESH_LABEL, SIDECAR_LABEL};
 use tombolo_kubernetes::api::ServiceExport;
-use tombolo_kubernetes::objects::export::is_ours;
 use tombolo_traffic::Kind;
 
 use crate::objects::{IDENTITY_SECRET, NAME, OPTIONS_CONFIG_MAP, Object, all_object_names, policy_names};
@@ -166,10 +165,8 @@ pub fn check(
             ),
         });
     }
-    // The agent would create its own exports again.
-    let exports = Vec::from_iter(exports.iter().filter(|export| !is_ours(&export.metadata)));
     if purge && !exports.is_empty() {
-        let name = |export: &&ServiceExport| {
+        let name = |export: &ServiceExport| {
             let text = |name: &Option<String>| name.clone().unwrap_or_default();
             format!(
                 "{}/{}",

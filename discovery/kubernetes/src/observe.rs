@@ -27,7 +27,7 @@ use crate::api::well_known::{
 
 /// Annotation with the object as `kubectl apply` sent it. The API server drops unknown fields from the object itself, and a rule
 /// without one of its conditions would match more requests.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// An object that cannot be used as it is, and why.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -17,6 +17,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use tombolo_clusterset::ClusterId;
 use tombolo_kubernetes::api::{ClusterProperty, ServiceExport, ServiceImport, about, well_known};
+use tombolo_kubernetes::objects::export;
 
 use super::apply::delete_by;
 use super::cluster::Cluster;
@@ -45,6 +46,7 @@ pub(crate) async fn remove(cluster: &Cluster, progress: &mut dyn Progress) -> Re
     removed.extend(remove_all::<Service>(cluster, &services, |_| true).await?);
     removed.extend(remove_all::<ServiceImport>(cluster, "", is_managed_by_agent).await?);
     removed.extend(remove_all::<ClusterProperty>(cluster, "", about::is_ours).await?);
+    removed.extend(remove_all::<ServiceExport>(cluster, "", export::is_ours).await?);
     let cleared = clear_conditions(cluster).await?;
     progress.done(&format!(
         "deleted {} derived objects and the conditions of {cleared} ServiceExports",

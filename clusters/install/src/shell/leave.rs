@@ -6,7 +6,7 @@
 //! 2. *Confirm*: the clusters given with `--peer-context` have removed this cluster from their imports.
 //! 3. *Drain*: the cluster's DNS stops forwarding clusterset.local, and the gateways end after their last flows.
 //! 4. *Leave*: a pod ends the membership at the brokers, with the cluster's own identity.
-//! 5. *Delete*: the derived objects, then the installation. CRDs and ServiceExports are kept.
+//! 5. *Delete*: the derived objects, then the installation. CRDs and the ServiceExports of users are kept.
 
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::{ClusterId, Label};
 use tombolo_kubernetes::api::ServiceExport;
+use tombolo_kubernetes::objects::export::is_ours;
 
 use super::cluster::Cluster;
 use super::error::{Error, is_absent, watch_failed};
@@ -102,7 +103,8 @@ pub async fn check(cluster: &Cluster, request: &LeaveRequest) -> Result<Departur
     let own_namespace = request.namespace.as_str();
     installed_namespace::check(cluster, own_namespace).await?;
     let installed = installed(cluster, own_namespace).await?;
-    let exports = exports(cluster).await?;
+    let mut exports = exports(cluster).await?;
+    exports.retain(|export| !is_ours(&export.metadata));
 
     // A copy has the identity of a member, and must not end that one's membership.
     let standing = match (copies::is_copy(cluster, own_namespace).await?, request.evicted) {

@@ -21,6 +21,8 @@ pub const KUBERNETES_SLICE_MANAGER: &str = "endpointslice-controller.k8s.io";
 /// Value of [`SLICE_MANAGED_BY`].
 pub const SLICE_MANAGER: &str = "agent.tombolo.io";
 
+/// Label of a ServiceExport that the agent has created, with the value [`TOMBOLO`]. Helm would conflict with [`MANAGED_BY`].
+pub const EXPORTED_BY: &str = "tombolo.io/exported-by";
 /// Label with the name of the import that a derived Service or stand-in belongs to.
 pub const IMPORT: &str = "tombolo.io/import";
 /// Label of a stand-in: the cluster of the remote endpoint.

@@ -6,8 +6,8 @@ use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::model::policy::{FAILOVER_CLUSTERSET, FAILOVER_LABEL};
 
 use crate::api::ServiceExport;
-use crate::api::well_known::{MANAGED_BY, TOMBOLO};
-use crate::observe::{self, is_own_service, label};
+use crate::api::well_known::{EXPORTED_BY, MANAGED_BY, TOMBOLO};
+use crate::observe::{self, LAST_APPLIED, annotation, is_own_service, label};
 
 /// The export of the Service `key`, which has this UID. It has none of the Service's labels, so no GitOps tool prunes it.
 #[must_use]
@@ -25,7 +25,7 @@ pub fn manifest(key: &ServiceKey, service_uid: &str) -> ServiceExport {
         metadata: ObjectMeta {
             name: Some(key.name.to_string()),
             namespace: Some(key.namespace.to_string()),
-            labels: Some([(MANAGED_BY.to_owned(), TOMBOLO.to_owned())].into()),
+            labels: Some([(EXPORTED_BY.to_owned(), TOMBOLO.to_owned())].into()),
             owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         },
@@ -33,11 +33,11 @@ pub fn manifest(key: &ServiceKey, service_uid: &str) -> ServiceExport {
     }
 }
 
-/// Whether the export is Tombolo's. A user takes it over by removing the label.
+/// Whether the export is Tombolo's. A user takes it over by removing the mark, or by applying a manifest of it with kubectl or Helm.
 #[must_use]
 pub fn is_ours(export: &ObjectMeta) -> bool {
-    let mut owners = export.owner_references.iter().flatten();
-    label(export, MANAGED_BY) == Some(TOMBOLO) && owners.any(|owner| owner.kind == "Service")
+    let is_declared = annotation(export, LAST_APPLIED).is_some() || label(export, MANAGED_BY).is_some();
+    label(export, EXPORTED_BY) == Some(TOMBOLO) && !is_declared
 }
 
 /// Whether the namespace has the label.

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 use tombolo_bed::Options;
-use tombolo_kubernetes::api::well_known::{MANAGED_BY, SERVICE_NAME};
+use tombolo_kubernetes::api::well_known::{EXPORTED_BY, SERVICE_NAME};
 use tombolo_kubernetes::api::{ServiceExport, ServiceImport};
 
 use super::Stage;
@@ -43,7 +43,7 @@ fn the_label_adds_exports_and_removes_only_those() {
         east, far, replica, ..
     } = &mut stage;
     let mixed = json!({"ports": [{"name": "http", "port": 80}, {"name": "redis", "port": 6379}]});
-    for name in ["web", "excluded", "taken"] {
+    for name in ["web", "excluded", "taken", "applied"] {
         east.service(&format!("shop/{name}"), &http());
     }
     east.service(
@@ -77,7 +77,7 @@ fn the_label_adds_exports_and_removes_only_those() {
     label(east, Some("clusterset"));
     east.until(
         "the exports",
-        &strings(&["included", "own", "rpc", "taken", "web"]),
+        &strings(&["applied", "included", "own", "rpc", "taken", "web"]),
         exports,
     );
     east.until("the own name fails over", &1, failover_slices);
@@ -87,7 +87,7 @@ fn the_label_adds_exports_and_removes_only_those() {
         Some(owner.uid),
         east.get::<Service>(SHOP, "web").unwrap().metadata.uid
     );
-    assert_eq!(json!(export.labels), json!({MANAGED_BY: "tombolo"}));
+    assert_eq!(json!(export.labels), json!({EXPORTED_BY: "tombolo"}));
 
     // A later Service follows, and one that changes its mind leaves.
     let settings = json!({"spec": {"exportedAnnotations": {"tombolo.io/min-ready": "2"}}});
@@ -97,13 +97,21 @@ fn the_label_adds_exports_and_removes_only_those() {
         "ServiceExport",
         SHOP,
         "taken",
-        &json!({"metadata": {"labels": {MANAGED_BY: null}}}),
+        &json!({"metadata": {"labels": {EXPORTED_BY: null}}}),
+    );
+    let applied = json!({"kubectl.kubernetes.io/last-applied-configuration": "{}"});
+    east.edit(
+        MCS,
+        "ServiceExport",
+        SHOP,
+        "applied",
+        &json!({"metadata": {"annotations": applied}}),
     );
     east.service("shop/later", &http());
     annotate(east, "rpc", "local");
     east.until(
         "the changes",
-        &strings(&["included", "later", "own", "taken", "web"]),
+        &strings(&["applied", "included", "later", "own", "taken", "web"]),
         exports,
     );
 
@@ -127,7 +135,11 @@ fn the_label_adds_exports_and_removes_only_those() {
     );
 
     label(east, None);
-    east.until("the exports of users", &strings(&["own", "taken"]), exports);
+    east.until(
+        "the exports of users",
+        &strings(&["applied", "own", "taken"]),
+        exports,
+    );
     east.until("the own name stays local", &0, failover_slices);
     replica.stop_agent();
 }
