@@ -87,7 +87,7 @@ impl Survival {
             Finding::warning(
                 shortened_list(&open, NAMED_MAX),
                 "would not fail over for callers of the own name",
-                "`tombolo status --context` says why, and what changes it",
+                "the table above says why, and what changes it",
             )
         })
     }
@@ -139,7 +139,7 @@ fn note_about(services: &[&Service]) -> Option<String> {
         names(Service::is_split_store).map(|names| format!(". Several clusters export the store {names}"));
 
     Some(format!(
-        "note: calls to the own name of {} stay in their cluster; `tombolo check --context --namespace` previews the label \
+        "note: calls to the own name of {} stay in their cluster; `tombolo check` with --namespace previews the label \
          tombolo.io/failover{}",
         names(|_| true)?,
         stores.unwrap_or_default()
@@ -167,6 +167,8 @@ pub(super) mod tests {
             Service {
                 manifest,
                 export: (exporters > 0).then(|| api::export(&object).expect("valid").0),
+                is_published: exporters > 0,
+                served_ports: [port.to_owned()].into_iter().filter(|_| name != "idle").collect(),
                 other_exporters: exporters.saturating_sub(1),
             }
         };
@@ -174,6 +176,7 @@ pub(super) mod tests {
         Application {
             namespace: "shop".parse().expect("valid"),
             label: is_labelled.then(|| "clusterset".to_owned()),
+            is_labelled_elsewhere: false,
             services: services.iter().map(service).collect(),
         }
     }
@@ -187,6 +190,12 @@ pub(super) mod tests {
         let basket = ("basket", "http", Some("clusterset"), 2);
         for (is_labelled, service, why, warns) in [
             (true, ("web", "http", None, 2), "", false),
+            (
+                true,
+                ("idle", "http", None, 2),
+                "no other cluster has a ready pod for its port 80",
+                true,
+            ),
             (
                 true,
                 ("web", "http", None, 1),

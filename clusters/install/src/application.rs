@@ -2,6 +2,8 @@
 //!
 //! A *store* is a Service without an HTTP or gRPC port, such as a Redis.
 
+use std::collections::BTreeSet;
+
 use tombolo_clusterset::model::app_protocol::is_http;
 use tombolo_clusterset::model::policy::{
     FAILOVER_ANNOTATION, FAILOVER_CLUSTERSET, FAILOVER_LABEL, FAILOVER_LOCAL, LOCAL_FIRST,
@@ -17,6 +19,8 @@ pub struct Application {
     pub namespace: Namespace,
     /// The value of its label for failover.
     pub label: Option<String>,
+    /// Whether the namespace has the label in another cluster.
+    pub is_labelled_elsewhere: bool,
     /// Its Services, without aliases and those of Tombolo.
     pub services: Vec<Service>,
 }
@@ -28,6 +32,10 @@ pub struct Service {
     pub manifest: ServiceManifest,
     /// Its ServiceExport.
     pub export: Option<ExportManifest>,
+    /// Whether the brokers have admitted that export.
+    pub is_published: bool,
+    /// The names of its ports for which other clusters have a ready pod, once its name fails over.
+    pub served_ports: BTreeSet<String>,
     /// How many other clusters export it to this one.
     pub other_exporters: usize,
 }
@@ -53,7 +61,10 @@ impl Application {
     /// Whether its team wants own names to fail over. Otherwise it may call only clusterset names.
     #[must_use]
     pub fn has_opted_in(&self) -> bool {
-        self.label.is_some() || self.services.iter().any(|service| service.manifest.fails_over())
+        let has_label = self.label.as_ref().is_some_and(|value| value != FAILOVER_LOCAL);
+        has_label
+            || self.is_labelled_elsewhere
+            || self.services.iter().any(|service| service.manifest.fails_over())
     }
 }
 
@@ -81,13 +92,18 @@ impl Service {
             .export
             .as_ref()
             .and_then(|export| export.annotations.get(LOCALITY_ANNOTATION));
-        self.gap().is_none() && !self.is_store() && locality.is_none_or(|value| value != LOCAL_FIRST)
+        let can_leave = self.manifest.fails_over() && self.manifest.internal_traffic_policy != "Local";
+
+        can_leave
+            && self.other_exporters > 0
+            && !self.is_store()
+            && locality.is_none_or(|value| value != LOCAL_FIRST)
     }
 
     /// Whether they move all of these calls in a drain.
     #[must_use]
     pub fn follows_drains(&self) -> bool {
-        self.follows_results() && self.export.is_some() && self.manifest.ports.iter().all(is_http)
+        self.follows_results() && self.is_published && self.manifest.ports.iter().all(is_http)
     }
 
     /// Why the label would not export it. None if it would.
@@ -142,22 +158,28 @@ impl Service {
             ));
         }
         if self.other_exporters > 0 {
-            return None;
+            let port = service
+                .ports
+                .iter()
+                .find(|port| !self.served_ports.contains(&port.name))?;
+            return Some(Gap {
+                why: format!("no other cluster has a ready pod for its port {}", port.port),
+                step: "run it there with the same port number, or undrain that cluster".to_owned(),
+                // Tombolo wakes a standby without pods.
+                is_intended: self.export.as_ref().is_some_and(|export| export.scale.is_some()),
+            });
         }
 
-        let why = "no other cluster exports it to this one";
-        Some(match self.export {
-            None if service.is_in_labelled_namespace => Gap::open(
+        Some(if self.export.is_none() && service.is_in_labelled_namespace {
+            Gap::open(
                 "the agent has not exported it",
-                "upgrade Tombolo and set `writeExports`, or create its ServiceExport in each cluster",
-            ),
-            _ if service.fails_over_if(true) && service.failover.is_none() => {
-                Gap::open(why, format!("run it in another cluster, and {label} there"))
-            }
-            _ => Gap::open(
-                why,
-                "run it in another cluster, and create its ServiceExport there",
-            ),
+                "see the agent's log and `writeExports`, or create its ServiceExport",
+            )
+        } else {
+            Gap::open(
+                "no other cluster exports it to this one",
+                "export it from another cluster, with the label or a ServiceExport; if you have, see `tombolo grant list`",
+            )
         })
     }
 }

@@ -40,7 +40,7 @@ impl OwnNames {
 
         let named = |services: &[String]| (!services.is_empty()).then(|| shortened_list(services, NAMED_MAX));
         let warnings = [
-            named(&fixed).map(|names| format!("callers in {cluster} stay with {names}: no drain moves these own names")),
+            named(&fixed).map(|names| format!("callers in {cluster} stay with {names}: no drain moves all calls to these own names")),
             named(&unproxied).map(|names| {
                 format!(
                     "callers in {cluster} stay with {names} if they use the own name: {} lack a sidecar of release 0.7",

@@ -207,7 +207,10 @@ fn public_doubt(unjudged: &[String]) -> Option<String> {
 fn switch_off_line(cluster: &str, brokers: Option<&[String]>) -> String {
     let unused = "Tombolo sees no more calls there";
     match brokers {
-        Some([]) => format!("{unused}, so you can switch {cluster} off"),
+        Some([]) => format!(
+            "{unused}, so you can switch {cluster} off, unless pods there still serve callers that it cannot see: \
+             those without a sidecar, and those of names that do not fail over"
+        ),
         None => format!(
             "{unused}, so you can switch {cluster} off, unless it runs brokers or its pods call Services by their own names; `--context` checks that"
         ),

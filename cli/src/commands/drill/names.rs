@@ -77,8 +77,8 @@ impl Names {
                 Some(_) if service.manifest.is_in_labelled_namespace => Some(
                     "the namespace has the label for failover, but the own name of this Service does not fail over",
                 ),
-                None if !pods.is_empty() && drill.http_get.is_none() => Some(
-                    "the drill has moved no real call, and its own calls only connect; pass --http-get, or give the callers a sidecar",
+                None if drill.http_get.is_none() => Some(
+                    "the drill has moved no real call, and its own calls only connect; pass --http-get, or let callers with a sidecar call it",
                 ),
                 _ => None,
             };
@@ -96,7 +96,7 @@ impl Names {
                 };
                 names.unmoved_pods = pods;
                 format!(
-                    "{own} fails over by tombolo.io/failover; the drill has moved its callers with a sidecar or in node mode\n\
+                    "{own} fails over by tombolo.io/failover; the drill covers its callers with a sidecar or in node mode\n\
                      not tested: its other callers, {such_as}. They move only when no local pod is ready"
                 )
             }

@@ -470,7 +470,7 @@ pub(super) mod tests {
                 "passed",
                 "its other callers, such as client",
             ),
-            (true, None, &[], None, "passed", "in other namespaces"),
+            (true, None, &[], None, "inconclusive", "in other namespaces"),
             (
                 true,
                 Some("local"),

@@ -1,16 +1,18 @@
 //! Reads the Services of a cluster with their exports and imports, with the permissions of the caller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, Pod, Service as ServiceObject};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, ListParams};
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
-use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::model::policy::FAILOVER_LABEL;
+use tombolo_clusterset::{Namespace, Readiness, ServiceKey};
+use tombolo_kubernetes::api::well_known::{EDGE_LABEL, SLICE_MANAGED_BY, SLICE_MANAGER};
 use tombolo_kubernetes::api::{ServiceExport, ServiceImport};
 use tombolo_kubernetes::observe::{self, ServiceKind};
 
@@ -34,6 +36,40 @@ pub async fn applications(cluster: &Cluster, only: Option<&Namespace>) -> Result
         let is_of_user = !observe::is_own_service(&service.metadata) && !manifest.is_of_gateway;
         (is_of_user && manifest.kind != ServiceKind::ExternalName).then_some(manifest)
     };
+    let (namespaces, services) =
+        tokio::try_join!(namespaces(cluster, only), all(cluster, only, "", of_service))?;
+
+    let mut found = BTreeMap::from_iter(namespaces.into_iter().map(|one| (one.namespace.clone(), one)));
+    for mut manifest in services {
+        if let Some(application) = found.get_mut(&manifest.key.namespace) {
+            manifest.is_in_labelled_namespace = application.is_labelled();
+            application.services.push(Service {
+                manifest,
+                export: None,
+                is_published: false,
+                served_ports: BTreeSet::new(),
+                other_exporters: 0,
+            });
+        }
+    }
+
+    // The owner of a namespace may not read exports, and the preview of the label needs none.
+    let mut found = Vec::from_iter(found.into_values());
+    if only.is_none() || found.iter().any(Application::has_opted_in) {
+        add_exports(cluster, only, &mut found).await?;
+    }
+
+    let exports = |one: &Application| one.services.iter().any(|service| service.export.is_some());
+    found.retain(|one| only.is_some() || one.has_opted_in() || exports(one));
+    Ok(found)
+}
+
+/// Adds what this cluster exports, and what the others offer to it.
+async fn add_exports(
+    cluster: &Cluster,
+    only: Option<&Namespace>,
+    applications: &mut [Application],
+) -> Result<(), Error> {
     let of_export = |export: ServiceExport| {
         let (manifest, _) = observe::export(&export).ok()?;
         let mut conditions = export.status.iter().flat_map(|status| &status.conditions);
@@ -44,36 +80,44 @@ pub async fn applications(cluster: &Cluster, only: Option<&Namespace>) -> Result
         let key = observe::key("ServiceImport", &import.metadata).ok()?;
         Some((key, import.status?.clusters.len()))
     };
-    let (namespaces, services, exports, imports) = tokio::try_join!(
-        namespaces(cluster, only),
-        all(cluster, only, of_service),
-        all(cluster, only, of_export),
-        all(cluster, only, of_import)
+    // The agent lists other clusters as terminating while a local pod is ready.
+    let of_slice = |slice: EndpointSlice| {
+        let found = observe::slice(&slice).ok()??;
+        let serves = found
+            .slice
+            .endpoints
+            .iter()
+            .any(|one| one.readiness != Readiness::NotReady);
+        serves.then_some((found.service, found.slice.ports))
+    };
+    let of_agent = format!("{SLICE_MANAGED_BY}={SLICE_MANAGER}");
+    let (exports, imports, slices) = tokio::try_join!(
+        all(cluster, only, "", of_export),
+        all(cluster, only, "", of_import),
+        all(cluster, only, &of_agent, of_slice)
     )?;
 
-    let mut found = BTreeMap::from_iter(namespaces.into_iter().map(|one| (one.namespace.clone(), one)));
     let mut exports = BTreeMap::from_iter(exports);
     let exporters = BTreeMap::from_iter(imports);
-    for mut manifest in services {
-        let Some(application) = found.get_mut(&manifest.key.namespace) else {
-            continue;
-        };
-
-        manifest.is_in_labelled_namespace = application.is_labelled();
-        let (export, is_published) = exports.remove(&manifest.key).unzip();
-        let exporters = exporters.get(&manifest.key).copied().unwrap_or(0);
-        application.services.push(Service {
-            other_exporters: exporters.saturating_sub(usize::from(is_published == Some(true))),
-            manifest,
-            export,
-        });
+    let mut served: BTreeMap<ServiceKey, BTreeSet<String>> = BTreeMap::new();
+    for (key, ports) in slices {
+        served
+            .entry(key)
+            .or_default()
+            .extend(ports.into_iter().map(|port| port.name));
     }
 
-    let exports = |one: &Application| one.services.iter().any(|service| service.export.is_some());
-    let found = found.into_values();
-    Ok(found
-        .filter(|one| only.is_some() || one.has_opted_in() || exports(one))
-        .collect())
+    for service in applications.iter_mut().flat_map(|one| &mut one.services) {
+        let key = &service.manifest.key;
+        let (export, is_published) = exports.remove(key).unzip();
+        service.export = export;
+        service.is_published = is_published == Some(true);
+        service.other_exporters = exporters
+            .get(key)
+            .map_or(0, |all| all.saturating_sub(service.is_published.into()));
+        service.served_ports = served.remove(key).unwrap_or_default();
+    }
+    Ok(())
 }
 
 /// The pods of `namespace` whose calls to own names only kube-proxy, or a proxy of an earlier release, can move.
@@ -88,7 +132,8 @@ pub async fn pods_without_proxy(cluster: &Cluster, namespace: &Namespace) -> Res
             .and_then(|version| Release::parse(version));
         (release < Some(OWN_NAMES_SINCE) && !is_ending(&pod)).then(|| pod.name_any())
     };
-    all(cluster, Some(namespace), name).await
+    // An ingress gateway is a proxy itself.
+    all(cluster, Some(namespace), &format!("!{EDGE_LABEL}"), name).await
 }
 
 async fn namespaces(cluster: &Cluster, only: Option<&Namespace>) -> Result<Vec<Application>, Error> {
@@ -97,6 +142,7 @@ async fn namespaces(cluster: &Cluster, only: Option<&Namespace>) -> Result<Vec<A
         Some(Application {
             namespace: Namespace::parse(&object.name_any()).ok()?,
             label: object.labels().get(FAILOVER_LABEL).cloned(),
+            is_labelled_elsewhere: false,
             services: Vec::new(),
         })
     };
@@ -115,6 +161,7 @@ async fn namespaces(cluster: &Cluster, only: Option<&Namespace>) -> Result<Vec<A
 async fn all<K, T>(
     cluster: &Cluster,
     only: Option<&Namespace>,
+    labels: &str,
     read: impl Fn(K) -> Option<T>,
 ) -> Result<Vec<T>, Error>
 where
@@ -125,7 +172,7 @@ where
         None => Api::all(cluster.client()),
     };
 
-    match list::all(&api, ListParams::default(), read).await {
+    match list::all(&api, ListParams::default().labels(labels), read).await {
         Err(error) if is_absent(&error) => Ok(Vec::new()),
         found => found.map_err(|error| Error::api(format!("list the {}", K::plural(&())), &error)),
     }

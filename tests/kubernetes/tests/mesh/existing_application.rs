@@ -76,9 +76,39 @@ impl Stage {
         for service in SERVICES {
             assert!(self.survives_without(service), "{service}");
         }
+        if self.has_mesh {
+            self.local_first_stays_in_a_drain();
+        }
         for standby in [Standby::Healthy, Standby::Broken, Standby::Missing] {
             self.compare_verdicts(standby);
         }
+    }
+
+    fn local_first_stays_in_a_drain(&self) {
+        let east = self.testbed.cluster("east");
+        let annotate = |value: &str| {
+            let patch = format!(r#"{{"spec":{{"exportedAnnotations":{{"tombolo.io/locality":{value}}}}}}}"#);
+            kubectl(
+                east,
+                &format!("patch serviceexport frontend --type=merge --patch={patch}"),
+            );
+        };
+
+        annotate(r#""local-first""#);
+        let (code, drain) = self.tombolo("drain east --force --steps 0 --step-duration 4s");
+        assert!(code == 0 && drain.contains("callers in east stay with books/frontend, books/store"));
+        let page = self.page().expect("a page");
+        assert!(
+            page.contains("frontend from east") && page.contains("reviews from west"),
+            "{page}"
+        );
+
+        annotate("null");
+        self.await_page_from("west", "frontend");
+        self.installation
+            .run(&["undrain", "east", "--now"])
+            .expect("the calls return");
+        self.await_page_from("east", "frontend");
     }
 
     fn compare_verdicts(&self, standby: Standby) {
