@@ -11,7 +11,7 @@ use tombolo_test_support::binary;
 
 use super::{NAME, SYSTEM, Stage, await_end_of_old_pods, keys, roll_out, specs};
 use crate::callers::Callers;
-use crate::get;
+use crate::{apply, get};
 
 #[test]
 #[ignore = "needs an earlier release; `make upgrades` runs it"]
@@ -45,6 +45,8 @@ fn an_upgrade_keeps_identity_grants_and_addresses() {
     fs::remove_file(&program).expect("the link is removed");
     symlink(binary(), &program).expect("a link");
     stage.installation.start_broker().expect("the broker starts");
+
+    a_dry_run_names_the_own_names_that_will_move(&stage);
 
     let one = stage.one();
     let two = stage.two();
@@ -98,6 +100,33 @@ fn an_upgrade_keeps_identity_grants_and_addresses() {
         println!("{} requests, failed: {failed:?}", callers.count());
         assert_eq!(failed, before, "the rollout fails no request");
     }
+}
+
+fn a_dry_run_names_the_own_names_that_will_move(stage: &Stage) {
+    let names_checkout = || {
+        let preview = stage.tombolo(&[
+            "upgrade",
+            "--context=c2",
+            "--image",
+            TOMBOLO_NEXT_IMAGE,
+            "--dry-run",
+        ]);
+        assert!(preview.status.success(), "{preview:?}");
+
+        let text = String::from_utf8_lossy(&[preview.stdout, preview.stderr].concat()).into_owned();
+        text.contains("follow results and drains. That concerns shop/checkout")
+    };
+    let service = |annotations: &str| {
+        format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: checkout, namespace: shop, annotations: {{{annotations}}}}}, \
+             spec: {{selector: {{app: checkout}}, ports: [{{name: http, port: 80}}]}}}}"
+        )
+    };
+
+    apply(stage.two(), &service(""));
+    assert!(!names_checkout(), "the Service has not opted in");
+    apply(stage.two(), &service("tombolo.io/failover: clusterset"));
+    assert!(names_checkout(), "the Service has opted in");
 }
 
 fn is_before_0_3(program: &Path) -> bool {
