@@ -186,6 +186,7 @@ impl ImportView {
             spec,
             slices,
             granted: inputs.watched.grants.importers(key, own),
+            remote_calls: Default::default(),
         };
         if self.exports.get(key).is_none_or(|old| **old != local) {
             self.exports.insert(key.clone(), Arc::new(local));

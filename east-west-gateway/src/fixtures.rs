@@ -106,18 +106,21 @@ fn exports() -> Vec<LocalExport> {
                 &["127.0.0.2"],
             )],
             granted: None,
+            remote_calls: Default::default(),
         },
         LocalExport {
             key: key("shop/private"),
             spec: spec(ServiceType::ClusterSetIp, web()),
             slices: vec![slice(&[("http", Protocol::Tcp, 8080)], &["127.0.0.3"])],
             granted: Some(BTreeSet::from([cluster("gke")])),
+            remote_calls: Default::default(),
         },
         LocalExport {
             key: key("shop/db"),
             spec: spec(ServiceType::Headless, vec![port("sql", Protocol::Tcp, 5432)]),
             slices: vec![slice(&[("sql", Protocol::Tcp, 5432)], &["127.0.0.1"])],
             granted: None,
+            remote_calls: Default::default(),
         },
     ]
 }

@@ -192,6 +192,7 @@ impl World {
                 .granted
                 .as_ref()
                 .map(|granted| granted.iter().map(|name| id(name)).collect()),
+            remote_calls: Default::default(),
         };
         Snapshot {
             version: Version {

@@ -134,6 +134,7 @@ fn add_export(snapshot: &mut Snapshot, import: &Import, protocol: Protocol, back
             .map(|backend| slice(protocol, &[*backend]))
             .collect(),
         granted: None,
+        remote_calls: Default::default(),
     };
     snapshot.exports.insert(import.key.clone(), Arc::new(export));
 }

@@ -99,6 +99,7 @@ mod tests {
             spec: world.import.spec.clone(),
             slices: Vec::new(),
             granted: None,
+            remote_calls: Default::default(),
         };
         export.spec.annotations.extend(own_locality.map(locality));
         world

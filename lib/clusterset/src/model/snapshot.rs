@@ -19,6 +19,7 @@ use crate::model::loss_policy::LossPolicy;
 use crate::model::name::{ClusterId, Label, ServiceKey};
 use crate::model::pod_name::PodName;
 use crate::model::policy::{MTLS_ANNOTATION, MTLS_REQUIRED, kube_proxy_prefers_local};
+use crate::model::remote_calls::RemoteCalls;
 use crate::model::steering::{ClusterLabels, Steering};
 
 pub use addresses::{KnownAddress, known_addresses};
@@ -233,6 +234,8 @@ pub struct LocalExport {
     pub slices: Vec<EndpointSlice>,
     /// The clusters that may call it. None: all clusters of the clusterset.
     pub granted: Option<std::collections::BTreeSet<ClusterId>>,
+    /// How many calls of other clusters it takes at once.
+    pub remote_calls: RemoteCalls,
 }
 
 /// A traffic policy of this cluster, such as an HTTPRoute. Sidecars read it with `tombolo-traffic-api`.

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::str::FromStr;
 
 use bytes::Bytes;
 use tombolo_clusterset::model::export::ServiceSpec;
 use tombolo_clusterset::model::pod_name::PodName;
+use tombolo_clusterset::model::remote_calls::RemoteCalls;
 use tombolo_clusterset::model::snapshot::{
     EXTERNAL_IPS_MAX, GatewayPort, History, Import, ImportedCluster, LocalExport,
 };
@@ -268,6 +270,7 @@ impl TryFrom<&v1::LocalExport> for LocalExport {
             spec: ServiceSpec::try_from(spec).map_err(|invalid| invalid.within("spec"))?,
             slices: slices(&export.slices)?,
             granted: export.restricted.then_some(granted),
+            remote_calls: remote_calls(&export.remote_calls_per_pod)?,
         })
     }
 }
@@ -280,6 +283,15 @@ impl From<&LocalExport> for v1::LocalExport {
             slices: export.slices.iter().map(Into::into).collect(),
             restricted: export.granted.is_some(),
             granted: export.granted.iter().flatten().map(ToString::to_string).collect(),
+            remote_calls_per_pod: export.remote_calls.annotation().unwrap_or_default(),
         }
     }
+}
+
+fn remote_calls(text: &str) -> Result<RemoteCalls, InvalidField> {
+    if text.is_empty() {
+        return Ok(RemoteCalls::default());
+    }
+
+    RemoteCalls::from_str(text).map_err(|error| InvalidField::new("remote_calls_per_pod", error.to_string()))
 }

@@ -12,6 +12,7 @@ fn export(endpoints: Vec<Endpoint>) -> LocalExport {
         spec: spec(&[("http", 80), ("admin", 90)]),
         slices,
         granted: None,
+        remote_calls: Default::default(),
     }
 }
 

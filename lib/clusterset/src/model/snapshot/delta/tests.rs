@@ -41,6 +41,7 @@ fn any_snapshot() -> impl Strategy<Value = Snapshot> {
                     spec: spec(&[("http", 80)]),
                     slices,
                     granted: None,
+                    remote_calls: Default::default(),
                 };
                 snapshot.exports.insert(key, Arc::new(export));
             }
