@@ -7,6 +7,7 @@ use tombolo_clusterset::model::capacity::Capacity;
 use tombolo_clusterset::model::conditions::ExportValidity;
 use tombolo_clusterset::model::endpoint::{IpFamily, share_labels};
 use tombolo_clusterset::model::extra_ports::with_extra_ports;
+use tombolo_clusterset::model::remote_calls::RemoteCalls;
 use tombolo_clusterset::{ClusterId, EndpointSlice, Export, Namespace, ServiceKey, ServiceSpec, ServiceType};
 
 use crate::export_identities::{ExportIdentities, ExportIdentity};
@@ -19,6 +20,8 @@ pub struct ExportView {
     pub exports: BTreeMap<ServiceKey, Arc<Export>>,
     /// The same with all labels of their endpoints, for the processes of this cluster. Access rules select pods by them.
     pub local: BTreeMap<ServiceKey, Arc<Export>>,
+    /// The limits for the calls of other clusters, unless they are the default. They stay in this cluster.
+    pub remote_calls: BTreeMap<ServiceKey, RemoteCalls>,
     /// For every ServiceExport: whether it is valid, or why not.
     pub validity: BTreeMap<ServiceKey, ExportValidity>,
     /// What the platform has measured for the workloads that it scales.
@@ -53,6 +56,7 @@ impl ExportView {
     fn refresh_one(&mut self, inputs: ExportInputs<'_>, key: &ServiceKey) -> bool {
         let before = (self.exports.remove(key), self.validity.remove(key));
         let local_before = self.local.remove(key);
+        let remote_calls_before = self.remote_calls.remove(key);
         let export = inputs.manifests.exports.get(key);
         let identified = export.and_then(|export| Some((export, inputs.identities.of(export)?)));
         let Some((export, identity)) = identified else {
@@ -78,15 +82,30 @@ impl ExportView {
             };
             self.local.insert(key.clone(), local);
             self.exports.insert(key.clone(), published);
+            if export.remote_calls != RemoteCalls::default() {
+                self.remote_calls.insert(key.clone(), export.remote_calls);
+            }
         }
-        self.validity
-            .insert(key.clone(), service.err().unwrap_or(ExportValidity::Service));
+        self.validity.insert(
+            key.clone(),
+            service.err().unwrap_or_else(|| validity_of_annotations(export)),
+        );
         let same = match (&before.0, self.exports.get(key)) {
             (Some(old), Some(new)) => Arc::ptr_eq(old, new),
-            (None, None) => before.1.as_ref() == self.validity.get(key),
+            (None, None) => true,
             _ => false,
         };
-        !same || local_before.as_ref() != self.local.get(key)
+        !same
+            || before.1.as_ref() != self.validity.get(key)
+            || local_before.as_ref() != self.local.get(key)
+            || remote_calls_before.as_ref() != self.remote_calls.get(key)
+    }
+}
+
+fn validity_of_annotations(export: &ExportManifest) -> ExportValidity {
+    match export.invalid_annotations.as_slice() {
+        [] => ExportValidity::Service,
+        errors => ExportValidity::InvalidAnnotation(errors.join(". ")),
     }
 }
 

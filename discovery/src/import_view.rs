@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use tombolo_clusterset::balance::moves::Move;
 use tombolo_clusterset::model::merge::Conflict;
+use tombolo_clusterset::model::remote_calls::RemoteCalls;
 use tombolo_clusterset::model::snapshot::{LocalExport, SharedMap};
 use tombolo_clusterset::{
     ClusterId, ClusterView, Export, ExportRecord, Import, Lease, ServiceKey, Snapshot, Steering, Version,
@@ -36,6 +37,8 @@ pub struct Inputs<'a> {
     pub exports: &'a BTreeMap<ServiceKey, Arc<Export>>,
     /// The same with all labels of their endpoints.
     pub local_exports: &'a BTreeMap<ServiceKey, Arc<Export>>,
+    /// Their limits for the calls of other clusters, unless these are the default.
+    pub remote_calls: &'a BTreeMap<ServiceKey, RemoteCalls>,
     /// Clusters of the same network to which a tunnel has been up. None if the gateways carry all flows between clusters, so
     /// that the flat network is not used.
     pub proven: Option<&'a BTreeSet<ClusterId>>,
@@ -186,7 +189,7 @@ impl ImportView {
             spec,
             slices,
             granted: inputs.watched.grants.importers(key, own),
-            remote_calls: Default::default(),
+            remote_calls: inputs.remote_calls.get(key).copied().unwrap_or_default(),
         };
         if self.exports.get(key).is_none_or(|old| **old != local) {
             self.exports.insert(key.clone(), Arc::new(local));

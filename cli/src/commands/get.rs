@@ -16,6 +16,7 @@ pub(crate) mod network_policy;
 
 use anyhow::{Result, bail};
 use serde::Serialize;
+use tombolo_clusterset::model::conditions::INVALID_ANNOTATION;
 use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::model::export::ServicePort;
 use tombolo_wire::v1;
@@ -182,7 +183,7 @@ fn condition_cell(conditions: &[ConditionItem], name: &str, wanted: &str) -> Str
     paint(tone, &format!("{} {}", condition.status, condition.reason))
 }
 
-/// One line for each condition without the desired status.
+/// One line for each condition without the desired status, or about an invalid annotation.
 fn messages<'a>(about: &'a str, conditions: &'a [ConditionItem]) -> impl Iterator<Item = String> + 'a {
     let wrong = |condition: &&ConditionItem| {
         let wanted = if condition.condition_type == "Conflict" {
@@ -190,7 +191,7 @@ fn messages<'a>(about: &'a str, conditions: &'a [ConditionItem]) -> impl Iterato
         } else {
             "True"
         };
-        condition.status != wanted
+        condition.status != wanted || condition.reason == INVALID_ANNOTATION
     };
     let line = move |condition: &ConditionItem| {
         format!(

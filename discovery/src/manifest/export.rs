@@ -1,10 +1,13 @@
 //! `multicluster.x-k8s.io` ServiceExport, `v1alpha1` and `v1beta1`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::str::FromStr;
 
 use serde::Deserialize;
 use tombolo_clusterset::model::loss_policy::ON_LOSS_ANNOTATION;
 use tombolo_clusterset::model::policy::{SUBSET_LABELS_ANNOTATION, subset_labels};
+use tombolo_clusterset::model::remote_calls::{REMOTE_CALLS_ANNOTATION, RemoteCalls};
 use tombolo_clusterset::operations::scaling::{Request, RequestError};
 use tombolo_clusterset::{LossPolicy, ServiceKey, ServiceName};
 
@@ -35,6 +38,10 @@ pub struct ExportManifest {
     pub annotations: BTreeMap<String, String>,
     /// The value of [`ON_LOSS_ANNOTATION`].
     pub loss_policy: LossPolicy,
+    /// The value of [`REMOTE_CALLS_ANNOTATION`].
+    pub remote_calls: RemoteCalls,
+    /// What is wrong with each annotation whose invalid value counts as the default.
+    pub invalid_annotations: Vec<String>,
     /// The labels of endpoints that other clusters receive.
     pub subset_labels: BTreeSet<String>,
     /// Set if it asks Tombolo to scale its workload.
@@ -69,6 +76,8 @@ impl ExportManifest {
             labels: BTreeMap::new(),
             annotations: BTreeMap::new(),
             loss_policy: LossPolicy::default(),
+            remote_calls: RemoteCalls::default(),
+            invalid_annotations: Vec::new(),
             subset_labels: subset_labels(None),
             scale: None,
         }
@@ -113,6 +122,10 @@ impl Raw {
             Some(Ok(policy)) => (policy, None),
             Some(Err(error)) => (LossPolicy::default(), Some(error.to_string())),
         };
+
+        let mut invalid_annotations = Vec::new();
+        let remote_calls = parse_or_default(annotation(REMOTE_CALLS_ANNOTATION), &mut invalid_annotations);
+
         let manifest = ExportManifest {
             line,
             key,
@@ -122,8 +135,22 @@ impl Raw {
             labels: spec.exported_labels,
             annotations: spec.exported_annotations,
             loss_policy,
+            remote_calls,
+            invalid_annotations,
             subset_labels: subset_labels(annotation(SUBSET_LABELS_ANNOTATION)),
         };
         Ok((manifest, problem))
+    }
+}
+
+/// The value of an annotation. An invalid one counts as the default, and its error is added to `errors`.
+fn parse_or_default<T: Default + FromStr<Err: Display>>(text: Option<&str>, errors: &mut Vec<String>) -> T {
+    match text.map(str::parse::<T>) {
+        None => T::default(),
+        Some(Ok(value)) => value,
+        Some(Err(error)) => {
+            errors.push(error.to_string());
+            T::default()
+        }
     }
 }

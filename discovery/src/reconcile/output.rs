@@ -114,6 +114,7 @@ impl Reconciler {
             watched: self.watch.current(),
             exports: &self.exports.exports,
             local_exports: &self.exports.local,
+            remote_calls: &self.exports.remote_calls,
             proven: self.addresses.is_from_platform().then_some(&self.proven),
             now_unix_ms,
         };

@@ -518,3 +518,34 @@ fn the_label_of_istio_names_a_gateway_only_while_it_exists() {
         }
     }
 }
+
+#[test]
+fn the_limit_for_remote_calls_reaches_the_snapshot_and_not_the_brokers() {
+    let mut reconciler = reconciler_with(cached_state(), 1);
+    set_manifests(&mut reconciler, EXPORTED);
+    let key = ServiceKey::parse("shop/web").unwrap();
+    let published = Arc::clone(&reconciler.exports.exports[&key]);
+
+    for (value, limit, reason) in [
+        ("'8'", "8", "Valid"),
+        ("0.5", "0.5", "Valid"),
+        ("many", "adaptive", "InvalidAnnotation"),
+        ("few", "adaptive", "InvalidAnnotation"),
+        ("unlimited", "unlimited", "Valid"),
+    ] {
+        let annotated =
+            format!("ServiceExport\nmetadata: {{annotations: {{tombolo.io/remote-calls-per-pod: {value}}}, ");
+        set_manifests(
+            &mut reconciler,
+            &EXPORTED.replace("ServiceExport\nmetadata: {", &annotated),
+        );
+        let step = reconciler.step(1).expect("the edit is a change");
+
+        assert_eq!(step.snapshot.exports[&key].remote_calls.to_string(), limit);
+        assert_eq!(reconciler.exports.exports[&key], published);
+
+        let valid = &reconciler.export_states[&key].conditions[0];
+        assert_eq!((valid.status.as_str(), valid.reason.as_str()), ("True", reason));
+        assert_eq!(valid.message.contains(value), reason != "Valid", "{valid:?}");
+    }
+}

@@ -122,6 +122,8 @@ pub fn change(manifests: &mut Manifests, number: usize, rng: &mut StdRng) -> Str
         annotations: std::collections::BTreeMap::new(),
         loss_policy: policies[rng.random_range(0..policies.len())],
         subset_labels: Default::default(),
+        remote_calls: Default::default(),
+        invalid_annotations: Vec::new(),
         scale: None,
     };
     let slices = [(

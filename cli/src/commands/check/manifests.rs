@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use serde_json::Value;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::model::policy::ineffective_annotation;
 use tombolo_clusterset::model::unserved::unserved;
 use tombolo_discovery::manifest::{Manifests, PolicyManifest, ServiceKind};
 use tombolo_discovery::shell::directory::read_once;
@@ -72,6 +73,7 @@ pub(super) fn check_documents(folder: &Path, manifests: &Manifests, findings: &m
     }
     policies::check_ignored(manifests, &location, findings);
     check_endpoints(folder, manifests, findings);
+    check_annotations(folder, manifests, findings);
     policies::check(manifests, &location, findings);
     check_coverage(folder, manifests, findings);
     check_gateways(folder, manifests, findings);
@@ -123,6 +125,23 @@ fn check_endpoints(folder: &Path, manifests: &Manifests, findings: &mut Findings
         let slices: Vec<_> = slices.map(|slice| &slice.slice).collect();
         for reason in unserved(&service.ports, &slices) {
             findings.warning(described(folder), reason.message(key), reason.advice());
+        }
+    }
+}
+
+/// Warns about annotations of exports that have no effect.
+fn check_annotations(folder: &Path, manifests: &Manifests, findings: &mut Findings) {
+    for (key, export) in &manifests.exports {
+        for error in &export.invalid_annotations {
+            let message = format!("ServiceExport {key}: {error}");
+            findings.warning(described(folder), message, "until then, the default applies");
+        }
+        if let Some((message, advice)) = ineffective_annotation(&export.annotations) {
+            findings.warning(
+                described(folder),
+                format!("ServiceExport {key}: {message}"),
+                advice,
+            );
         }
     }
 }
@@ -323,6 +342,39 @@ mod tests {
                 None => assert_eq!(lines, [""; 0]),
                 Some(expected) => assert!(lines.len() == 1 && lines[0].contains(expected), "{lines:?}"),
             }
+        }
+    }
+
+    #[test]
+    fn an_invalid_or_misplaced_annotation_of_an_export_is_a_warning() {
+        for name in ["tombolo.io/remote-calls-per-pod"] {
+            let folder = tempfile::tempdir().expect("a folder");
+            let export = format!(
+                "apiVersion: multicluster.x-k8s.io/v1beta1\nkind: ServiceExport\n\
+                 metadata: {{name: pg, namespace: shop, annotations: {{{name}: many}}}}\n\
+                 spec: {{exportedAnnotations: {{{name}: '1'}}}}\n"
+            );
+            std::fs::write(folder.path().join("a.yaml"), export).expect("written");
+
+            let mut findings = Findings::default();
+            check(
+                &ClusterId::parse("west").expect("an id"),
+                folder.path(),
+                false,
+                &mut findings,
+            );
+
+            let warnings = findings.found.iter().filter(|finding| !finding.is_problem());
+            let lines: Vec<String> = warnings.map(|finding| finding.line()).collect();
+            assert_eq!(lines.len(), 2, "{lines:#?}");
+            assert!(
+                lines[0].contains(&format!("shop/pg: {name} is 'many'; use ")),
+                "{lines:#?}"
+            );
+            assert!(
+                lines[1].contains("has no effect; put it into metadata.annotations"),
+                "{lines:#?}"
+            );
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::model::capacity::Constraint;
+use tombolo_clusterset::model::conditions::INVALID_ANNOTATION;
 use tombolo_clusterset::model::policy::{
     END_TO_END_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED, ineffective_annotation, requires_end_to_end,
 };
@@ -174,8 +175,7 @@ pub(crate) fn conditions(observed: &ObservedCluster, only: Option<&ServiceKey>) 
             return None;
         }
         let about = format!("{what} {key} in {}", observed.cluster);
-        let mut conditions = status.conditions.iter();
-        conditions.find_map(|condition| {
+        let findings = status.conditions.iter().filter_map(|condition| {
             let (message, advice) = condition
                 .message
                 .split_once("; ")
@@ -186,7 +186,9 @@ pub(crate) fn conditions(observed: &ObservedCluster, only: Option<&ServiceKey>) 
                 message: message.to_owned(),
                 advice: advice.to_owned(),
             })
-        })
+        });
+        // A warning about an annotation must not hide that the brokers refuse the export.
+        findings.min_by_key(|finding| finding.severity)
     });
     limited(findings.collect(), SEE_CONDITIONS)
 }
@@ -199,6 +201,7 @@ fn severity(what: &str, condition: &v1::Condition) -> Option<Severity> {
         ("Ready", "False") if condition.reason == "Pending" => Some(Severity::Warning),
         ("Valid" | "Ready", "False") => Some(Severity::Problem),
         ("Ready", "True") if is_partial() => Some(Severity::Warning),
+        ("Valid", "True") if condition.reason == INVALID_ANNOTATION => Some(Severity::Warning),
         _ => None,
     }
 }

@@ -239,3 +239,16 @@ fn external_ips_are_those_that_kube_proxy_takes() {
         [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from)
     );
 }
+
+#[test]
+fn a_generated_export_takes_the_annotations_that_a_user_adds() {
+    let key = tombolo_clusterset::ServiceKey::parse("shop/web").unwrap();
+    let mut generated = crate::objects::export::manifest(&key, "u-1");
+    let annotations = generated.metadata.annotations.get_or_insert_default();
+    annotations.insert("tombolo.io/remote-calls-per-pod".to_owned(), "8".to_owned());
+
+    let (manifest, _) = export(&generated).unwrap();
+
+    assert_eq!(manifest.remote_calls.cap_per_pod(), Some(8.0));
+    assert!(crate::objects::export::is_ours(&generated.metadata));
+}

@@ -151,6 +151,7 @@ impl Fixture {
             watched: &self.watched,
             exports: &self.exports,
             local_exports: &self.exports,
+            remote_calls: &BTreeMap::new(),
             proven: self.proven.as_ref(),
             moves: &self.moves,
             now_unix_ms: self.now_unix_ms,

@@ -4,6 +4,9 @@
 use crate::model::endpoint::IpFamily;
 use crate::model::merge::Conflict;
 
+/// The reason of a true condition `Valid` whose export has an annotation with an invalid value.
+pub const INVALID_ANNOTATION: &str = "InvalidAnnotation";
+
 /// Type of a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConditionType {
@@ -68,6 +71,8 @@ pub struct Condition {
 pub enum ExportValidity {
     /// A Service that can be exported.
     Service,
+    /// The Service can be exported, but an annotation is invalid and counts as its default. The text says what is wrong.
+    InvalidAnnotation(String),
     /// There is no Service with this name.
     NoService,
     /// The name is that of a Service which Tombolo has derived from an import.
@@ -106,6 +111,9 @@ pub fn of_export(
     let valid = match exported {
         ExportValidity::Service => {
             condition(ConditionType::Valid, True, "Valid", "the Service can be exported")
+        }
+        ExportValidity::InvalidAnnotation(why) => {
+            condition(ConditionType::Valid, True, INVALID_ANNOTATION, why)
         }
         ExportValidity::NoService => condition(
             ConditionType::Valid,
@@ -147,27 +155,25 @@ pub fn of_export(
             "Failed",
             "not exported; see the Valid condition",
         ),
-        (ExportValidity::Service, Publication::Published) => condition(
+        (_, Publication::Published) => condition(
             ConditionType::Ready,
             True,
             "Exported",
             "published to the clusterset",
         ),
-        (ExportValidity::Service, Publication::Outdated) => condition(
+        (_, Publication::Outdated) => condition(
             ConditionType::Ready,
             Unknown,
             "Pending",
             "the broker has an earlier version of this export; the current one is not published yet, see `tombolo status`",
         ),
-        (ExportValidity::Service, Publication::Pending) => condition(
+        (_, Publication::Pending) => condition(
             ConditionType::Ready,
             False,
             "Pending",
             "no broker has accepted this export yet, see `tombolo status`",
         ),
-        (ExportValidity::Service, Publication::Refused(why)) => {
-            condition(ConditionType::Ready, False, "Failed", why)
-        }
+        (_, Publication::Refused(why)) => condition(ConditionType::Ready, False, "Failed", why),
     };
     [valid, ready, conflict(conflicts)]
 }

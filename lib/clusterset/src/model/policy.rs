@@ -9,6 +9,7 @@ use crate::model::endpoint::{EXCLUDED_PORTS_LABEL, SIDECAR_LABEL};
 use crate::model::export::{ServicePort, ServiceSpec, ServiceType, SessionAffinity};
 use crate::model::extra_ports::{self, EXTRA_PORTS_ANNOTATION};
 use crate::model::name::{ClusterId, Namespace, ServiceKey, excerpt};
+use crate::model::remote_calls::REMOTE_CALLS_ANNOTATION;
 use crate::model::steering::CLOSE_AFTER_MAX;
 
 /// The annotation in a ServiceExport's `exportedAnnotations` that declares that every endpoint of the export has a sidecar that
@@ -208,6 +209,7 @@ pub fn ineffective_annotation(exported: &BTreeMap<String, String>) -> Option<(St
                 "use at most 100 ports, such as \"4567,4568/UDP\""
             }
             FAILOVER_ANNOTATION => "put it into the annotations of the Service",
+            REMOTE_CALLS_ANNOTATION => "put it into metadata.annotations of the ServiceExport",
             _ => return None,
         };
         Some((
@@ -276,5 +278,24 @@ impl Grants {
         self.reserved
             .get(namespace)
             .is_none_or(|clusters| clusters.contains(cluster))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_annotation_of_one_cluster_has_no_effect_among_the_exported_ones() {
+        for name in [REMOTE_CALLS_ANNOTATION] {
+            let exported = BTreeMap::from([(name.to_owned(), "1".to_owned())]);
+            let (message, advice) = ineffective_annotation(&exported).unwrap();
+
+            assert_eq!(
+                message,
+                format!("the exported annotation {name}: '1' has no effect")
+            );
+            assert_eq!(advice, "put it into metadata.annotations of the ServiceExport");
+        }
     }
 }

@@ -75,7 +75,10 @@ impl EndpointChanges {
     /// Like [`Self::of_import`], for an export of `cluster`.
     #[must_use]
     pub fn of_export(cluster: &ClusterId, old: &LocalExport, new: &LocalExport) -> Option<Self> {
-        let is_same = old.key == new.key && old.spec == new.spec && old.granted == new.granted;
+        let is_same = old.key == new.key
+            && old.spec == new.spec
+            && old.granted == new.granted
+            && old.remote_calls == new.remote_calls;
         Some(Self {
             cluster: cluster.clone(),
             slices: changed_slices(&old.slices, &new.slices).filter(|_| is_same)?,
@@ -309,5 +312,23 @@ mod tests {
             }],
         };
         assert_eq!(changes.apply(&[]), Err(UnknownSlice("web-1".to_owned())));
+    }
+
+    #[test]
+    fn a_new_limit_of_an_export_is_no_change_of_endpoints() {
+        let export = |address, limit: &str| LocalExport {
+            key: crate::fixtures::key("shop/checkout"),
+            spec: crate::fixtures::spec(&[("http", 80)]),
+            slices: vec![crate::fixtures::slice(
+                &[("http", 8080)],
+                vec![endpoint(address, "")],
+            )],
+            granted: None,
+            remote_calls: limit.parse().unwrap(),
+        };
+        let changes = |new| EndpointChanges::of_export(&id("home"), &export("10.0.0.1", "1"), &new);
+
+        assert!(changes(export("10.0.0.2", "1")).is_some());
+        assert_eq!(changes(export("10.0.0.2", "2")), None);
     }
 }
