@@ -14,6 +14,8 @@ pub struct ReportedProblems {
     members: BTreeMap<ClusterId, Vec<v1::ClusterProblem>>,
     /// Members whose agent does not follow drains.
     outdated: BTreeSet<ClusterId>,
+    /// Members whose agent ignores the priorities of exports.
+    without_priorities: BTreeSet<ClusterId>,
 }
 
 impl ReportedProblems {
@@ -38,6 +40,7 @@ impl ReportedProblems {
     pub fn forget(&mut self, member: &ClusterId) {
         self.members.remove(member);
         self.outdated.remove(member);
+        self.without_priorities.remove(member);
     }
 
     /// Notes whether the agent of `member` is too old to follow drains.
@@ -52,6 +55,20 @@ impl ReportedProblems {
     #[must_use]
     pub fn outdated(&self) -> Vec<String> {
         self.outdated.iter().map(ToString::to_string).collect()
+    }
+
+    /// Notes whether the agent of `member` follows the priorities of exports.
+    pub fn set_follows_priorities(&mut self, member: &ClusterId, follows: bool) {
+        match follows {
+            true => self.without_priorities.remove(member),
+            false => self.without_priorities.insert(member.clone()),
+        };
+    }
+
+    /// The members that are too old to follow priorities.
+    #[must_use]
+    pub fn without_priorities(&self) -> Vec<String> {
+        self.without_priorities.iter().map(ToString::to_string).collect()
     }
 
     /// All problems, for a reply to an operator.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use tombolo_clusterset::model::policy::{LOCAL_FIRST, LOCALITY_ANNOTATION, MTLS_ANNOTATION};
 use tombolo_clusterset::model::snapshot::{ImportedCluster, SharedMap};
-use tombolo_clusterset::{ClusterId, EndpointSlice, Import, LossPolicy, ServiceKey, ServicePort, Steering};
+use tombolo_clusterset::{
+    ClusterId, EndpointSlice, Import, LossPolicy, Priority, ServiceKey, ServicePort, Steering,
+};
 
 use crate::export_view::spec;
 use crate::manifest::{Manifests, ServiceKind, ServiceManifest};
@@ -86,6 +88,7 @@ fn with_other_clusters(service: &Import, import: &Import) -> Import {
                 slices: translate_port_names(&remote.slices, &remote.ports, &ports).into_owned(),
                 ports,
                 loss_policy: remote.loss_policy,
+                priority: remote.priority,
                 stand_ins: BTreeMap::new(),
                 // `own_name` restores these for the ports that follow a drain.
                 steering: Steering {
@@ -109,6 +112,7 @@ fn of(service: &ServiceManifest, manifests: &Manifests, cluster: &ClusterId) -> 
     let own = Box::new(ImportedCluster {
         ports: service.ports.clone(),
         loss_policy: LossPolicy::default(),
+        priority: Priority::FIRST,
         stand_ins: BTreeMap::new(),
         steering: Steering::default(),
         slices: slices.clone(),

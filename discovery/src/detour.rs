@@ -1,12 +1,12 @@
 //! When kube-proxy must send the flows of an import through the gateway. EndpointSlices have no weights, so only the gateway can
-//! apply a share, a cost or a weight.
+//! apply a share, a priority, a cost or a weight.
 //!
 //! A detour ends in stages, because each node learns of a change at its own time.
 
 use tombolo_clusterset::model::endpoint::Protocol;
-use tombolo_clusterset::model::policy::{kube_proxy_prefers_local, prefers_cheapest};
+use tombolo_clusterset::model::policy::{is_local_first, kube_proxy_prefers_local, prefers_cheapest};
 use tombolo_clusterset::model::steering::ALL_PERCENT;
-use tombolo_clusterset::{ClusterId, ServiceSpec, ServiceType, Steering};
+use tombolo_clusterset::{ClusterId, ImportedCluster, Readiness, ServiceSpec, ServiceType, Steering};
 
 /// How long slices still list the gateway beside the direct endpoints, milliseconds. Kubernetes writes the slices of local pods meanwhile.
 const OVERLAP_MS: u64 = 5_000;
@@ -80,25 +80,48 @@ pub fn is_possible(spec: &ServiceSpec) -> bool {
 #[must_use]
 pub fn is_needed(
     spec: &ServiceSpec,
-    exporters: &[(&ClusterId, Steering)],
+    exporters: &[(&ClusterId, &ImportedCluster)],
     own: &ClusterId,
     local_first: bool,
 ) -> bool {
     let ([(_, first), _, ..], true) = (exporters, is_possible(spec)) else {
         return false;
     };
-    let any = |holds: &dyn Fn(&Steering) -> bool| exporters.iter().any(|(_, steering)| holds(steering));
-    let here = exporters.iter().find(|(id, _)| *id == own);
-    let is_own_drained = here.is_some_and(|(_, steering)| *steering != steering.undrained());
+    let any = |holds: &dyn Fn(&Steering) -> bool| exporters.iter().any(|(_, one)| holds(&one.steering));
+    let here = exporters.iter().find(|(id, _)| *id == own).map(|(_, here)| *here);
+    let is_own_drained = here.is_some_and(|here| here.steering != here.steering.undrained());
     // Slices can leave out another cluster that accepts nothing.
     let is_partial = |steering: &Steering| {
         steering.step.is_some() || (1..ALL_PERCENT).contains(&steering.accepted_percent)
     };
     let stays_here = here.is_some() && kube_proxy_prefers_local(spec, local_first);
     is_own_drained
-        || (prefers_cheapest(spec) && any(&|steering| steering.cost != first.cost))
+        || (prefers_cheapest(spec) && any(&|steering| steering.cost != first.steering.cost))
         || (!stays_here && any(&is_partial))
-        || (here.is_none() && any(&|steering| steering.weight != first.weight))
+        || (here.is_none() && any(&|steering| steering.weight != first.steering.weight))
+        || needs_priorities(spec, exporters, here.filter(|_| stays_here))
+}
+
+/// Whether kube-proxy could send a flow against the priorities. `preferred` is the own cluster, if kube-proxy prefers its pods.
+fn needs_priorities(
+    spec: &ServiceSpec,
+    exporters: &[(&ClusterId, &ImportedCluster)],
+    preferred: Option<&ImportedCluster>,
+) -> bool {
+    let priorities = || exporters.iter().map(|(_, one)| one.priority);
+    if priorities().min() == priorities().max() {
+        return false;
+    }
+    let Some(here) = preferred else {
+        return true;
+    };
+
+    let comes_first = is_local_first(spec) || priorities().min() == Some(here.priority);
+    let has_ready_pods = spec.ports.iter().all(|port| {
+        let mut endpoints = here.endpoints(port, None);
+        endpoints.any(|(endpoint, _)| endpoint.readiness == Readiness::Ready)
+    });
+    !(comes_first && has_ready_pods)
 }
 
 #[cfg(test)]

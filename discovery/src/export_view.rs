@@ -176,6 +176,7 @@ fn build_export(
             ..spec(service, &slices)
         },
         loss_policy: export.loss_policy,
+        priority: export.priority,
         slices,
         capacity: None,
     }

@@ -89,6 +89,7 @@ pub(crate) fn imported(ports: Vec<ServicePort>, slices: Vec<EndpointSlice>) -> B
         ports,
         slices,
         loss_policy: LossPolicy::Degrade,
+        priority: Default::default(),
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
     })

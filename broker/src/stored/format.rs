@@ -13,7 +13,7 @@
 //! | 9 | drains that judge the moved calls of each caller, and their latency |
 //! | 10 | `Export::capacity`, `Description::ingresses`, and drains that wait for pods |
 //! | 11 | drains that wait for public calls; `Capacity::deployer` |
-//! | 12 | drains that roll back when public calls reach no cluster |
+//! | 12 | drains that roll back when public calls reach no cluster; `Export::priority` |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 
 use tombolo_clusterset::model::capacity::Capacity;
 use tombolo_clusterset::operations::drain::{Rules, compat};
-use tombolo_clusterset::{Drill, DrillKind};
+use tombolo_clusterset::{Drill, DrillKind, Export, Priority};
 
 use super::CommandResult;
 use crate::command::Command;
@@ -74,6 +74,9 @@ const DEPLOYERS: u32 = 11;
 /// Adds drains that roll back when public calls reach no cluster.
 const LOST_PUBLIC_CALLS: u32 = 12;
 
+/// Adds the priority of exports.
+const PRIORITIES: u32 = 12;
+
 /// The newest format that this build reads and writes.
 pub const FORMAT: u32 = LOST_PUBLIC_CALLS;
 
@@ -111,7 +114,7 @@ fn of_command(command: &Command) -> u32 {
             CAPACITY
         }
         Command::OpenStream { .. } => STREAMS,
-        Command::Upsert { export, .. } => export.capacity.map_or(FIRST, of_capacity),
+        Command::Upsert { export, .. } => of_export(export),
         Command::OpenPublish { description, .. } => of_gateways(&description.network_gateways),
         Command::Join(join) => of_gateways(&join.description.network_gateways),
         Command::StartDrill { drill, .. } => of_drill(drill),
@@ -136,6 +139,13 @@ fn of_rules(rules: Rules) -> u32 {
         Rules::MovedCalls => MOVED_CALLS,
         Rules::PublicCalls => PUBLIC_CALLS,
         Rules::LostPublicCalls => LOST_PUBLIC_CALLS,
+    }
+}
+
+fn of_export(export: &Export) -> u32 {
+    match export.priority {
+        Priority::FIRST => export.capacity.map_or(FIRST, of_capacity),
+        _ => PRIORITIES,
     }
 }
 
@@ -191,10 +201,10 @@ pub fn format_of_state(state: &State) -> u32 {
         .members
         .values()
         .any(|member| member.view.steering.closing.is_some());
-    let capacities = state.all_exports().filter_map(|stored| stored.export.capacity);
+    let exports = state.all_exports().map(|stored| of_export(&stored.export));
     let awaits_pods = state.drains.values().any(|drain| drain.preparation.is_some());
     members
-        .chain(capacities.map(of_capacity))
+        .chain(exports)
         .chain(awaits_pods.then_some(CAPACITY))
         .chain(closes.then_some(VERDICTS))
         .chain(drains)
@@ -209,6 +219,9 @@ pub fn format_of_state(state: &State) -> u32 {
 
 /// Removes from `command` what readers of `format` do not know. The sender publishes it again after the upgrade.
 pub fn limit(command: &mut Command, format: u32) {
+    if format < PRIORITIES {
+        remove_priority(command);
+    }
     if format < LOST_PUBLIC_CALLS
         && let Command::StartDrain { schedule, .. } = command
     {
@@ -267,6 +280,14 @@ pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<CommandResult>> {
         }))
     };
     (of_commands(commands) > format).then(|| commands.iter().map(refused).collect())
+}
+
+fn remove_priority(command: &mut Command) {
+    match command {
+        Command::InStream { command, .. } => remove_priority(command),
+        Command::Upsert { export, .. } => export.priority = Priority::FIRST,
+        _ => {}
+    }
 }
 
 fn remove_deployer(command: &mut Command) {

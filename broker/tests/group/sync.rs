@@ -269,6 +269,7 @@ async fn a_silent_member_loses_its_lease_and_regains_it() {
             unix_ms: 0,
             problems: Vec::new(),
             follows_drains: true,
+            follows_priorities: true,
             reports_copies: true,
         }))
         .await;
@@ -293,6 +294,28 @@ async fn a_new_leader_answers_the_first_renewal() {
 }
 
 #[tokio::test]
+async fn operators_see_the_members_that_ignore_priorities() {
+    let group = single().await;
+    let api = group.node.config.api;
+    let west = group.operator.join(api, "west").await;
+    let mut publisher = west.publish(api, 0).await.unwrap();
+
+    for (follows_priorities, expected) in [(false, &["west"][..]), (true, &[])] {
+        let renewal = v1::PublishRenewLease {
+            follows_priorities,
+            ..Default::default()
+        };
+        publisher.send(Request::RenewLease(renewal)).await;
+        assert!(matches!(publisher.next().await.unwrap(), Reply::LeaseRenewed(_)));
+
+        let status = group.operator.status(api).await;
+        assert_eq!(status.members_without_priorities, expected);
+        assert!(status.stores_priorities);
+    }
+    group.node.stop().await;
+}
+
+#[tokio::test]
 async fn operators_see_the_problems_of_members_that_publish() {
     let group = single().await;
     let api = group.node.config.api;
@@ -308,6 +331,7 @@ async fn operators_see_the_problems_of_members_that_publish() {
             unix_ms: 0,
             problems,
             follows_drains: true,
+            follows_priorities: true,
             reports_copies: true,
         })
     };

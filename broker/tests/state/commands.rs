@@ -129,6 +129,7 @@ pub(crate) fn export(name: &str, key: &str, endpoints: usize) -> Export {
             annotations: Default::default(),
         },
         loss_policy: LossPolicy::Degrade,
+        priority: Default::default(),
         slices: vec![EndpointSlice {
             name: "a".to_owned(),
             family: IpFamily::V4,

@@ -156,6 +156,34 @@ fn ingress_gateways_are_stored_only_if_all_brokers_read_them() {
 }
 
 #[test]
+fn a_priority_is_stored_only_if_all_brokers_read_it() {
+    let with_priority = |number: &str| {
+        let mut export = export("east", "shop/web", 1);
+        export.priority = number.parse().unwrap();
+        Command::Upsert {
+            epoch: 1,
+            export: Box::new(export),
+        }
+    };
+    let batch = Batch {
+        unix_ms: NOW,
+        commands: vec![with_priority("1")],
+    };
+    assert_eq!(encoded_format(&encode_batch(&batch)), (0x08, 12));
+    assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
+
+    for (format, stored) in [(11, "0"), (12, "1")] {
+        let mut command = with_priority("1");
+        limit(&mut command, format);
+        assert_eq!(command, with_priority(stored));
+
+        let mut log = Log::busy();
+        log.done(command);
+        assert_eq!(format_of_state(&log.state) == 12, format == 12);
+    }
+}
+
+#[test]
 fn the_oldest_sufficient_format_is_written() {
     let batch = |command| Batch {
         unix_ms: NOW,

@@ -125,6 +125,7 @@ fn an_export_in_the_last_write_does_not_count_as_unchanged() {
         unix_ms: 1,
         problems: Vec::new(),
         follows_drains: true,
+        follows_priorities: true,
         reports_copies: true,
     }));
     assert!(stream.publishing.next_write(&mut [alive]).is_empty());

@@ -175,6 +175,8 @@ struct Exporter {
     link: &'static str,
     rtt_ms: Option<f64>,
     loss_policy: &'static str,
+    /// Callers prefer the lowest number.
+    priority: u8,
     /// `use`, `last resort` or `withdrawn`.
     verdict: &'static str,
     /// The verdict and the signals behind it.
@@ -338,6 +340,7 @@ fn explain_service(
                 link: exporter.link.state.as_str(),
                 rtt_ms: exporter.link.rtt.map(|rtt| rtt.as_secs_f64() * 1000.0),
                 loss_policy: exporter.loss_policy.as_str(),
+                priority: exporter.priority.unwrap_or_default().number(),
                 verdict: exporter.verdict.as_str(),
                 why: exporter.why(),
             })

@@ -2,6 +2,7 @@
 
 mod advertised;
 mod brokers;
+mod compat;
 mod drains;
 mod external;
 pub(super) mod findings;
@@ -490,6 +491,8 @@ mod tests {
             removed: Vec::new(),
             problems: Vec::new(),
             outdated_members: Vec::new(),
+            stores_priorities: true,
+            members_without_priorities: Vec::new(),
             health: None,
         }
     }
@@ -596,6 +599,32 @@ mod tests {
             "{}",
             text(&status)
         );
+    }
+
+    #[test]
+    fn earlier_releases_are_named_once_an_export_has_a_priority() {
+        let named = |view: &View, replies: &[v1::GroupStatusReply]| -> Vec<String> {
+            let findings = Status::of(view, replies, None, None).findings.into_iter();
+            let ignoring = findings.filter(|finding| finding.message.contains("ignores tombolo.io/priority"));
+            ignoring.map(|finding| finding.about).collect()
+        };
+        let mut view = view();
+        let mut replies = [reply(1, 1), reply(2, 1)];
+        replies[0].members_without_priorities = vec!["east".into()];
+        replies[1].stores_priorities = false;
+        assert_eq!(named(&view, &replies), [""; 0]);
+
+        let dropped =
+            tombolo_discovery::reconcile::dropped_priorities_warning(&["shop/web".parse().expect("a key")]);
+        replies[1].problems.push(v1::MemberProblems {
+            cluster: "west".into(),
+            problems: vec![(&dropped).into()],
+        });
+        assert_eq!(named(&view, &replies), ["broker 2", "east"]);
+
+        let record = view.records.exports.values_mut().next().expect("an export");
+        record.export.priority = "1".parse().expect("a priority");
+        assert_eq!(named(&view, &replies[..1]), ["east"]);
     }
 
     #[test]

@@ -124,6 +124,7 @@ pub(crate) fn serve(import: &mut Import, cluster: &str, slices: Vec<EndpointSlic
         ports: import.spec.ports.iter().filter(served).cloned().collect(),
         slices,
         loss_policy: LossPolicy::Degrade,
+        priority: Default::default(),
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
     });

@@ -284,7 +284,7 @@ fn claims(
 }
 
 fn needs_detour(inputs: Inputs<'_>, key: &ServiceKey, spec: &ServiceSpec, clusters: &Contributions) -> bool {
-    let exporters = clusters.iter().map(|(id, (imported, _))| (id, imported.steering));
+    let exporters = clusters.iter().map(|(id, (imported, _))| (id, imported));
     let exporters: Vec<_> = exporters.collect();
 
     // Only a gateway can keep calls from the pods that a drill takes down.
@@ -350,6 +350,7 @@ fn contributions(
             ports: serves.iter().map(|(port, _)| port.clone()).collect(),
             slices,
             loss_policy: merged.loss_policy,
+            priority: record.export.priority,
             stand_ins: BTreeMap::new(),
         };
         clusters.insert(cluster.clone(), (imported, reach));

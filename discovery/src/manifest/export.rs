@@ -7,9 +7,10 @@ use std::str::FromStr;
 use serde::Deserialize;
 use tombolo_clusterset::model::loss_policy::ON_LOSS_ANNOTATION;
 use tombolo_clusterset::model::policy::{SUBSET_LABELS_ANNOTATION, subset_labels};
+use tombolo_clusterset::model::priority::PRIORITY_ANNOTATION;
 use tombolo_clusterset::model::remote_calls::{REMOTE_CALLS_ANNOTATION, RemoteCalls};
 use tombolo_clusterset::operations::scaling::{Request, RequestError};
-use tombolo_clusterset::{LossPolicy, ServiceKey, ServiceName};
+use tombolo_clusterset::{LossPolicy, Priority, ServiceKey, ServiceName};
 
 use super::documents::Document;
 use super::scalar::{Meta, with_first_line};
@@ -38,6 +39,8 @@ pub struct ExportManifest {
     pub annotations: BTreeMap<String, String>,
     /// The value of [`ON_LOSS_ANNOTATION`].
     pub loss_policy: LossPolicy,
+    /// The value of [`PRIORITY_ANNOTATION`].
+    pub priority: Priority,
     /// The value of [`REMOTE_CALLS_ANNOTATION`].
     pub remote_calls: RemoteCalls,
     /// What is wrong with each annotation whose invalid value counts as the default.
@@ -76,6 +79,7 @@ impl ExportManifest {
             labels: BTreeMap::new(),
             annotations: BTreeMap::new(),
             loss_policy: LossPolicy::default(),
+            priority: Priority::FIRST,
             remote_calls: RemoteCalls::default(),
             invalid_annotations: Vec::new(),
             subset_labels: subset_labels(None),
@@ -124,6 +128,7 @@ impl Raw {
         };
 
         let mut invalid_annotations = Vec::new();
+        let priority = parse_or_default(annotation(PRIORITY_ANNOTATION), &mut invalid_annotations);
         let remote_calls = parse_or_default(annotation(REMOTE_CALLS_ANNOTATION), &mut invalid_annotations);
 
         let manifest = ExportManifest {
@@ -135,6 +140,7 @@ impl Raw {
             labels: spec.exported_labels,
             annotations: spec.exported_annotations,
             loss_policy,
+            priority,
             remote_calls,
             invalid_annotations,
             subset_labels: subset_labels(annotation(SUBSET_LABELS_ANNOTATION)),

@@ -95,12 +95,23 @@ impl Reconciler {
 
         ScaledService {
             request,
-            own: Arc::clone(own),
+            own: self.with_admitted_priority(own),
             lacks_capacity: self
                 .admitted(&own.key)
                 .is_some_and(|record| record.export.capacity.is_none()),
             importers: importers.collect(),
             others,
+        }
+    }
+
+    /// All clusters must divide a cover alike, also while older brokers drop the priorities.
+    fn with_admitted_priority(&self, own: &Arc<Export>) -> Arc<Export> {
+        match self.admitted(&own.key).map(|record| record.export.priority) {
+            Some(priority) if priority != own.priority => Arc::new(Export {
+                priority,
+                ..Export::clone(own)
+            }),
+            _ => Arc::clone(own),
         }
     }
 

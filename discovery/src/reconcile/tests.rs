@@ -549,3 +549,46 @@ fn the_limit_for_remote_calls_reaches_the_snapshot_and_not_the_brokers() {
         assert_eq!(valid.message.contains(value), reason != "Valid", "{valid:?}");
     }
 }
+
+#[test]
+fn a_priority_counts_only_once_the_brokers_have_stored_it() {
+    let annotations = "tombolo.io/priority: 1, tombolo.io/scale: hpa/web, tombolo.io/replicas: 1-9";
+    let annotated = EXPORTED.replace(
+        "ServiceExport\nmetadata: {",
+        &format!("ServiceExport\nmetadata: {{uid: u, creationTimestamp: 1970-01-01T00:00:02Z, annotations: {{{annotations}}}, "),
+    );
+    let key = ServiceKey::parse("shop/web").unwrap();
+    let mut first = reconciler_with(cached_state(), 1);
+    set_manifests(&mut first, &annotated);
+
+    for (stored, dropped) in [("0", vec![key.clone()]), ("1", Vec::new())] {
+        let priority = stored.parse().unwrap();
+        let record = ExportRecord {
+            export: Export {
+                priority,
+                ..Export::clone(&first.exports.exports[&key])
+            },
+            admitted: 1,
+            created_ms: 1,
+        };
+        let mut watched = cached_state().watch.current().clone();
+        let records = watched.records.entry(key.clone()).or_default();
+        records.insert(record.export.cluster.clone(), Arc::new(record));
+        let restored = SavedState {
+            watch: WatchState::restored(watched, 5),
+            ..SavedState::default()
+        };
+        let mut reconciler = reconciler_with(restored, 1);
+        set_manifests(&mut reconciler, &annotated);
+        assert_eq!(reconciler.dropped_priorities(), [], "the state may be outdated");
+
+        reconciler
+            .handle_watch_event(progress(10, 6, true), drop)
+            .unwrap();
+
+        assert_eq!(reconciler.dropped_priorities(), dropped);
+        assert_eq!(reconciler.scaled_services()[&key].own.priority, priority);
+        let snapshot = reconciler.step(7).unwrap().snapshot;
+        assert_eq!(snapshot.imports[&key].clusters["here"].priority, priority);
+    }
+}

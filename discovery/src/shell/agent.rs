@@ -37,7 +37,7 @@ use crate::drill_start::DrillStartTracker;
 use crate::manifest::{Change, ManifestError, Manifests};
 use crate::platform::{ClusterProblem, PlatformEvent, View};
 use crate::publish::Publisher;
-use crate::reconcile::Reconciler;
+use crate::reconcile::{Reconciler, dropped_priorities_warning};
 use crate::watched::{BatchStatus, Changes, ClustersetState};
 
 /// Cache of the clusterset's state, in the cluster's data directory.
@@ -97,6 +97,7 @@ pub struct Agent {
     /// The IP addresses of `gateway.advertise`.
     pub(super) advertised: watch::Receiver<Vec<SocketAddr>>,
     pub(super) lost_restrictions: watch::Sender<Vec<ClusterProblem>>,
+    pub(super) dropped_priorities: watch::Sender<Vec<ClusterProblem>>,
     pub(super) before_restore: mpsc::Receiver<ClustersetState>,
     pub(super) trust_ack: Arc<watch::Sender<TrustAck>>,
     pub(super) incarnation: watch::Sender<u64>,
@@ -119,6 +120,7 @@ struct LoopState {
     watch_begins: bool,
     drill_start: DrillStartTracker,
     description_timer: ResendTimer,
+    priorities_timer: ResendTimer,
     /// The broker's time of the first change that is not served yet.
     sent_unix_ms: Option<u64>,
     trust_changed: bool,
@@ -160,6 +162,7 @@ impl Agent {
             watch_begins: false,
             drill_start: DrillStartTracker::default(),
             description_timer: ResendTimer::default(),
+            priorities_timer: ResendTimer::default(),
             sent_unix_ms: None,
             // The cached trust bundle may be newer than the identity's.
             trust_changed: self.reconciler.has_clusterset_state(),
@@ -331,6 +334,22 @@ impl Agent {
         }
     }
 
+    /// Sends exports again and warns, if the brokers have lacked their priorities for a while.
+    fn resend_priorities(&self, timer: &mut ResendTimer) {
+        let dropped = self.reconciler.dropped_priorities();
+        if dropped.is_empty() {
+            self.dropped_priorities
+                .send_if_modified(|warnings| warnings.pop().is_some());
+        }
+
+        if timer.is_due(dropped.is_empty(), self.seams.clock.now().into_std()) {
+            self.dropped_priorities
+                .send_replace(vec![dropped_priorities_warning(&dropped)]);
+            dropped.iter().for_each(|key| self.publisher.lock().resend(key));
+            self.export_changes.send_modify(|changes| *changes += 1);
+        }
+    }
+
     fn update_links(&mut self, table: &LinkTable) {
         let states = table
             .iter()
@@ -411,6 +430,7 @@ impl Agent {
             self.send_description();
         }
         self.resend_description(&mut state.description_timer);
+        self.resend_priorities(&mut state.priorities_timer);
         if changes.all || changes.members || !changes.services.is_empty() {
             state.sent_unix_ms.get_or_insert(unix_ms);
         }

@@ -227,6 +227,7 @@ pub(crate) fn remote(name: &str, from: &str, address: [u8; 4]) -> v1::Export {
             ..Default::default()
         }),
         loss_policy: v1::LossPolicy::Degrade.into(),
+        priority: 0,
         slices: vec![v1::EndpointSlice {
             name: "s".into(),
             family: v1::IpFamily::V4.into(),

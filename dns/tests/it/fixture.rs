@@ -86,6 +86,7 @@ pub(crate) fn imported(ports: &[ServicePort], endpoints: &[&str]) -> Box<Importe
         ports: ports.to_vec(),
         slices,
         loss_policy: LossPolicy::Degrade,
+        priority: Default::default(),
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
     })

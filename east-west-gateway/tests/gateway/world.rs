@@ -230,6 +230,7 @@ impl World {
                 ports: service.spec().ports,
                 slices: service.slices(name),
                 loss_policy: LossPolicy::Degrade,
+                priority: Default::default(),
                 stand_ins: if service.headless && *name != here {
                     stand_ins.collect()
                 } else {

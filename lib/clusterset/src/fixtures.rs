@@ -62,6 +62,7 @@ pub(crate) fn record(cluster: &str, created: u64, spec: ServiceSpec) -> ExportRe
         claimed_created_ms: created,
         spec,
         loss_policy: LossPolicy::default(),
+        priority: Default::default(),
         slices,
         capacity: None,
     };
@@ -168,10 +169,17 @@ impl World {
             ports: vec![port("http", 80)],
             slices: vec![slice(&[("http", 8080)], endpoints)],
             loss_policy: LossPolicy::default(),
+            priority: Default::default(),
             stand_ins: BTreeMap::new(),
             steering: Default::default(),
         });
         self.import.clusters.insert(id(cluster), imported);
+        self
+    }
+
+    pub(crate) fn priority(mut self, cluster: &str, number: u32) -> Self {
+        let imported = self.import.clusters.get_mut(&id(cluster)).expect("an exporter");
+        imported.priority = number.try_into().expect("a priority");
         self
     }
 

@@ -37,6 +37,7 @@ pub use model::lease::Lease;
 pub use model::locality::Locality;
 pub use model::loss_policy::LossPolicy;
 pub use model::name::{ClusterId, Label, NameError, Namespace, ServiceKey, ServiceName};
+pub use model::priority::Priority;
 pub use model::snapshot::{ClusterView, Import, ImportedCluster, Snapshot, Version};
 pub use model::steering::Steering;
 pub use operations::drill::{Drill, DrillId, DrillKind};

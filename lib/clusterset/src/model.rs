@@ -21,6 +21,7 @@ pub mod places;
 pub mod pod_name;
 pub mod pods;
 pub mod policy;
+pub mod priority;
 pub mod remote_calls;
 pub mod share;
 pub mod snapshot;

@@ -87,6 +87,7 @@ pub fn import(choice: u8, variant: u8) -> v1::Import {
             cluster: cluster(variant).to_string(),
             slices: vec![slice(variant, 2)],
             loss_policy: v1::LossPolicy::Degrade.into(),
+            priority: 0,
             ..Default::default()
         }],
         ..Default::default()
@@ -111,6 +112,7 @@ pub fn export(of: u8, choice: u8, variant: u8) -> v1::Export {
         claimed_created_ms: u64::from(variant),
         spec: Some(spec(choice, variant)),
         loss_policy: v1::LossPolicy::Degrade.into(),
+        priority: 0,
         slices: vec![slice(variant, variant % 4)],
         capacity: None,
     }

@@ -121,6 +121,7 @@ pub fn change(manifests: &mut Manifests, number: usize, rng: &mut StdRng) -> Str
         labels: [("team".to_owned(), format!("t{}", rng.random_range(0..3)))].into(),
         annotations: std::collections::BTreeMap::new(),
         loss_policy: policies[rng.random_range(0..policies.len())],
+        priority: Default::default(),
         subset_labels: Default::default(),
         remote_calls: Default::default(),
         invalid_annotations: Vec::new(),

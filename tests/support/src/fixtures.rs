@@ -79,6 +79,7 @@ pub fn imported(port: &ServicePort, backends: &[SocketAddr]) -> Box<ImportedClus
             .map(|backend| slice(port.protocol, &[*backend]))
             .collect(),
         loss_policy: LossPolicy::default(),
+        priority: Default::default(),
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
     })

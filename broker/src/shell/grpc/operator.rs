@@ -196,6 +196,7 @@ impl Operator for OperatorService {
             known.map_or(0, |log_id| log_id.index)
         };
         let outdated_members = self.broker.problems.lock().outdated();
+        let members_without_priorities = self.broker.problems.lock().without_priorities();
         let health = Some(self.broker.health());
         let quorum_age = self.broker.group.quorum_age();
 
@@ -238,6 +239,8 @@ impl Operator for OperatorService {
             removed: state.brokers.retired.iter().copied().collect(),
             problems,
             outdated_members,
+            stores_priorities: true,
+            members_without_priorities,
             health,
             voters: voters.iter().copied().collect(),
         });

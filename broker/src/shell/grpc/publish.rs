@@ -313,6 +313,7 @@ impl Stream {
             let mut reported = broker.problems.lock();
             reported.report(cluster, &renewal.problems);
             reported.set_outdated(cluster, !renewal.follows_drains);
+            reported.set_follows_priorities(cluster, renewal.follows_priorities);
             self.reports_copies = renewal.reports_copies;
         }
         let stored_export = |key: &ServiceKey| broker.read(|state| state.export(key, cluster).cloned());

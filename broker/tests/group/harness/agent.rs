@@ -217,6 +217,7 @@ impl Agent {
                 ..Default::default()
             }),
             loss_policy: v1::LossPolicy::Degrade.into(),
+            priority: 0,
             slices: vec![v1::EndpointSlice {
                 name: "a".to_owned(),
                 family: v1::IpFamily::V4.into(),

@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn an_invalid_or_misplaced_annotation_of_an_export_is_a_warning() {
-        for name in ["tombolo.io/remote-calls-per-pod"] {
+        for name in ["tombolo.io/priority", "tombolo.io/remote-calls-per-pod"] {
             let folder = tempfile::tempdir().expect("a folder");
             let export = format!(
                 "apiVersion: multicluster.x-k8s.io/v1beta1\nkind: ServiceExport\n\

@@ -27,6 +27,8 @@ pub(crate) struct ExportItem {
     pub(crate) ports: Vec<PortItem>,
     /// Number of endpoints, including those that are not ready.
     pub(crate) endpoints: usize,
+    /// Callers prefer the lowest number; null until a broker has accepted the export.
+    pub(crate) priority: Option<u8>,
     /// The cluster whose export wins if the exports of this service conflict; null until a broker has
     /// accepted one.
     pub(crate) winner: Option<String>,
@@ -91,6 +93,7 @@ impl Exports {
                     .iter()
                     .map(|slice| slice.endpoints.len())
                     .sum(),
+                priority: Some(record.export.priority.number()),
                 winner: merged.map(|merged| merged.winner.to_string()),
                 created_unix_ms: Some(record.created_ms),
                 granted_to: granted.map(|importers| importers.iter().map(ToString::to_string).collect()),
@@ -116,6 +119,7 @@ impl Exports {
                     service_type: None,
                     ports: Vec::new(),
                     endpoints: 0,
+                    priority: None,
                     winner: merged.get(&key).map(|merged| merged.winner.to_string()),
                     created_unix_ms: None,
                     granted_to: None,
@@ -128,6 +132,14 @@ impl Exports {
     }
 
     pub(crate) fn table(&self) -> String {
+        // Without priorities, the last column is empty and has no title.
+        let has_priorities = self.items.iter().any(|item| item.priority > Some(0));
+        let priority = |item: &ExportItem| match item.priority {
+            _ if !has_priorities => String::new(),
+            Some(number) => number.to_string(),
+            None => "-".to_owned(),
+        };
+
         let rows = self.items.iter().map(|item| {
             [
                 item.service.clone(),
@@ -139,6 +151,7 @@ impl Exports {
                 condition_cell(&item.conditions, "Valid", "True"),
                 condition_cell(&item.conditions, "Ready", "True"),
                 condition_cell(&item.conditions, "Conflict", "False"),
+                priority(item),
             ]
         });
         let head = [
@@ -151,6 +164,7 @@ impl Exports {
             "VALID",
             "READY",
             "CONFLICT",
+            if has_priorities { "PRIORITY" } else { "" },
         ];
         with_notes(table(head, rows), self.notes())
     }

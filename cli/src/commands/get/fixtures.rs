@@ -112,6 +112,7 @@ fn record(
         claimed_created_ms: created_ms,
         spec: spec(service_type),
         loss_policy: LossPolicy::Degrade,
+        priority: Default::default(),
         slices,
         capacity: None,
     };
@@ -156,6 +157,7 @@ pub(crate) fn west() -> ObservedCluster {
             ports: spec(ServiceType::ClusterSetIp).ports,
             slices,
             loss_policy: LossPolicy::Degrade,
+            priority: Default::default(),
             stand_ins: BTreeMap::new(),
             steering: Default::default(),
         })

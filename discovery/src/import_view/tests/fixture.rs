@@ -74,6 +74,7 @@ pub(super) fn export(cluster: &str, kind: ServiceType, ports: &[(&str, u16)], en
         claimed_created_ms: 5,
         spec,
         loss_policy: LossPolicy::Degrade,
+        priority: Default::default(),
         slices: vec![slice],
         capacity: None,
     }

@@ -334,3 +334,43 @@ fn import_whose_objects_are_refused_is_not_ready_but_stays_usable() {
     assert!(fixture.refresh().is_some());
     assert_eq!(fixture.ready(), (ConditionStatus::False, "needs the label team"));
 }
+
+#[test]
+fn different_priorities_need_a_detour_unless_the_local_pods_come_first() {
+    // The own export with its number and ready pods, the numbers of two others, and the locality.
+    for (here, others, locality, expected) in [
+        (Some(("1", 1)), ["0", "2"], None, true),
+        (Some(("0", 1)), ["1", "2"], None, false),
+        (Some(("1", 1)), ["1", "2"], None, false),
+        (Some(("0", 0)), ["1", "2"], None, true),
+        (Some(("1", 0)), ["1", "1"], None, false),
+        (None, ["0", "1"], None, true),
+        (None, ["1", "1"], None, false),
+        (Some(("0", 1)), ["1", "2"], Some("spread"), true),
+        (Some(("1", 1)), ["0", "2"], Some("local-first"), false),
+        (Some(("1", 0)), ["0", "2"], Some("local-first"), true),
+    ] {
+        let exported = |cluster, number: &str, pods: usize| {
+            let mut export = export(cluster, VIP, &[("http", 80)], &["10.0.0.1"][..pods]);
+            export.priority = number.parse().unwrap();
+            let annotation = locality.map(|value| ("tombolo.io/locality".to_owned(), value.to_owned()));
+            export.spec.annotations.extend(annotation);
+            export
+        };
+        let mut fixture = platform(AssignedAddresses::default());
+        fixture.admit(1, exported("near", others[0], 1));
+        fixture.admit(2, exported("far", others[1], 1));
+        if let Some((number, pods)) = here {
+            fixture.admit(3, exported("here", number, pods));
+            fixture.offer(exported("here", number, pods));
+        }
+
+        fixture.refresh();
+
+        assert_eq!(
+            fixture.state().import.has_detour,
+            expected,
+            "{here:?} {others:?} {locality:?}"
+        );
+    }
+}

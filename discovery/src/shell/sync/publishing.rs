@@ -239,7 +239,7 @@ impl Session {
                         RenewalAction::Renew => {
                             let unix_ms = unix_ms(self.seams.clock.wall());
                             let problems = self.problems.borrow().iter().map(Into::into).collect();
-                            let renew = Request::RenewLease(v1::PublishRenewLease { unix_ms, problems, follows_drains: true, reports_copies: true });
+                            let renew = Request::RenewLease(v1::PublishRenewLease { unix_ms, problems, follows_drains: true, follows_priorities: true, reports_copies: true });
                             let is_queued = outbox.try_send(request(renew)).is_ok();
 
                             // In the stream, the renewal waits behind the changes.

@@ -11,6 +11,7 @@ use crate::model::loss_policy::LossPolicy;
 use crate::model::merge::{MergeResult, by_precedence, merge};
 use crate::model::name::{ClusterId, ServiceKey};
 use crate::model::policy::prefers_cheapest;
+use crate::model::priority::Priority;
 use crate::model::snapshot::{Import, Snapshot};
 use crate::model::steering::{DEFAULT_WEIGHT, Steering};
 use crate::peers::reachability::{Link, Verdict, WITHDRAW_GRACE};
@@ -128,6 +129,8 @@ pub struct ClusterExplanation {
     pub loss_policy: LossPolicy,
     /// The verdict that follows from lease, link and loss policy.
     pub verdict: Verdict,
+    /// The priority of its export. None if all exports have the default.
+    pub priority: Option<Priority>,
     /// Its accepted share and weight, and its cost if the service prefers the cheapest cluster.
     pub steering: Steering,
     /// The progress of its gradual failback, if one runs.
@@ -144,6 +147,7 @@ impl ClusterExplanation {
     pub fn why(&self) -> String {
         let Steering { weight, cost, .. } = self.steering;
         let notes = [
+            self.priority.map(|priority| format!("priority {priority}")),
             self.steering.drain_text(),
             self.returned_percent.map(|percent| {
                 format!("it has returned with fewer pods, and its failback is {percent}% done")
@@ -285,6 +289,11 @@ fn explain_clusters(
     from: &Locality,
     signals: &Signals,
 ) -> Vec<ClusterExplanation> {
+    let has_priorities = import
+        .clusters
+        .values()
+        .any(|one| one.priority != Priority::FIRST);
+
     crate::balance::select::nearest_first(snapshot, import, from, signals)
         .into_iter()
         .map(|(id, imported)| ClusterExplanation {
@@ -298,6 +307,7 @@ fn explain_clusters(
                 ..imported.steering
             },
             verdict: verdict_over(snapshot, id, imported, signals),
+            priority: has_priorities.then_some(imported.priority),
             returned_percent: import.history.returning.get(id).copied(),
             usually_ready: import.history.usually_ready.filter(|_| id == &snapshot.cluster),
             ramp: import.history.ramps.get(id).copied(),

@@ -12,6 +12,9 @@
 //! 5. endpoints that terminate but still serve
 //! 6. endpoints that outlier detection has ejected
 //!
+//! Among other clusters, the [priority](crate::model::priority) counts before the round trip. Those with a lower number than the own
+//! cluster also come before its tiers.
+//!
 //! A cluster takes as many flows as it can, and passes the rest on (`clusters`). It can take fewer if most of its endpoints are
 //! not ready (`readiness`), if a policy has ejected many (`spill`), or during a failback or drain. The share of the own cluster is then
 //! divided among its tiers. Tiers 3 to 6 take no spill: they serve only when no better endpoint is left.
@@ -316,7 +319,21 @@ pub fn plan_in(
             pools.add(rank, candidate, is_ejected);
         }
     }
-    pools.into_plan(port.protocol, left_out)
+
+    let mut plan = pools.into_plan(port.protocol, left_out);
+    move_preferred_clusters_ahead(&mut plan.tiers, snapshot, import);
+    plan
+}
+
+/// Puts the clusters with a lower priority number before the own one. Otherwise a failed try would go on to the own cluster.
+fn move_preferred_clusters_ahead(tiers: &mut [Tier], snapshot: &Snapshot, import: &Import) {
+    let own = order::priority(snapshot, import, &snapshot.cluster);
+    let is_preferred = |tier: &Tier| match (tier.rank, tier.candidates.first()) {
+        (Rank::Remote(_), Some(one)) => order::priority(snapshot, import, &one.cluster) < own,
+        _ => false,
+    };
+
+    tiers.sort_by_key(|tier| !is_preferred(tier));
 }
 
 fn whole_cluster(

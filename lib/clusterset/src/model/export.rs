@@ -6,6 +6,7 @@ use crate::model::capacity::{Capacity, REPLICAS_MAX};
 use crate::model::endpoint::{Endpoint, EndpointSlice, IpFamily, Protocol, ready_pods};
 use crate::model::loss_policy::LossPolicy;
 use crate::model::name::{ClusterId, ServiceKey};
+use crate::model::priority::Priority;
 
 /// Maximum number of ports of one Service, and so of one import. Load balancers allow 100.
 pub const MAX_PORTS: usize = 100;
@@ -92,6 +93,8 @@ pub struct Export {
     pub spec: ServiceSpec,
     /// What to do when this cluster is lost. The choice of the oldest export applies to the service.
     pub loss_policy: LossPolicy,
+    /// The place of this cluster in the callers' order.
+    pub priority: Priority,
     /// The backends.
     pub slices: Vec<EndpointSlice>,
     /// None unless the export lets Tombolo scale its workload.

@@ -4,7 +4,8 @@
 //! ports without HTTP, and for the proxies of earlier releases. On HTTP and gRPC ports, the name behaves like the clusterset name: it
 //! follows results and drains.
 //!
-//! Only the export of the own cluster gives it annotations, so no other cluster can pull its calls away.
+//! Only the export of the own cluster gives it annotations, so no other cluster can pull its calls away. The same holds for
+//! priorities: calls leave for a lower number only if the own export has a number above 0.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -62,6 +63,7 @@ pub fn for_port<'s>(
     for (id, cluster) in &mut service.clusters {
         if let Some(imported) = import.clusters.get(id) {
             cluster.steering = imported.steering;
+            cluster.priority = imported.priority;
         }
     }
 
@@ -148,5 +150,20 @@ mod tests {
 
         assert!(check("http", None, cheaper).0);
         assert!(!check("http", Some(CHEAPEST), cheaper).0);
+    }
+
+    #[test]
+    fn only_the_own_priority_gives_the_calls_away() {
+        fn set(import: &mut Import, cluster: &str, number: &str) {
+            import.clusters.get_mut(cluster).unwrap().priority = number.parse().unwrap();
+        }
+        let standby = |import: &mut Import| set(import, "home", "1");
+        let both = |import: &mut Import| ["home", "far"].into_iter().for_each(|one| set(import, one, "1"));
+
+        assert!(!check("http", None, standby).0);
+        assert!(check("http", None, both).0);
+        assert!(check("http", None, |import| set(import, "far", "1")).0);
+        assert!(check("http", Some(LOCAL_FIRST), standby).0);
+        assert!(check("redis", None, standby).0);
     }
 }

@@ -9,6 +9,7 @@ use crate::model::endpoint::{EXCLUDED_PORTS_LABEL, SIDECAR_LABEL};
 use crate::model::export::{ServicePort, ServiceSpec, ServiceType, SessionAffinity};
 use crate::model::extra_ports::{self, EXTRA_PORTS_ANNOTATION};
 use crate::model::name::{ClusterId, Namespace, ServiceKey, excerpt};
+use crate::model::priority::PRIORITY_ANNOTATION;
 use crate::model::remote_calls::REMOTE_CALLS_ANNOTATION;
 use crate::model::steering::CLOSE_AFTER_MAX;
 
@@ -209,7 +210,9 @@ pub fn ineffective_annotation(exported: &BTreeMap<String, String>) -> Option<(St
                 "use at most 100 ports, such as \"4567,4568/UDP\""
             }
             FAILOVER_ANNOTATION => "put it into the annotations of the Service",
-            REMOTE_CALLS_ANNOTATION => "put it into metadata.annotations of the ServiceExport",
+            PRIORITY_ANNOTATION | REMOTE_CALLS_ANNOTATION => {
+                "put it into metadata.annotations of the ServiceExport"
+            }
             _ => return None,
         };
         Some((
@@ -287,7 +290,7 @@ mod tests {
 
     #[test]
     fn an_annotation_of_one_cluster_has_no_effect_among_the_exported_ones() {
-        for name in [REMOTE_CALLS_ANNOTATION] {
+        for name in [PRIORITY_ANNOTATION, REMOTE_CALLS_ANNOTATION] {
             let exported = BTreeMap::from([(name.to_owned(), "1".to_owned())]);
             let (message, advice) = ineffective_annotation(&exported).unwrap();
 

@@ -19,6 +19,7 @@ use crate::model::loss_policy::LossPolicy;
 use crate::model::name::{ClusterId, Label, ServiceKey};
 use crate::model::pod_name::PodName;
 use crate::model::policy::{MTLS_ANNOTATION, MTLS_REQUIRED, kube_proxy_prefers_local};
+use crate::model::priority::Priority;
 use crate::model::remote_calls::RemoteCalls;
 use crate::model::steering::{ClusterLabels, Steering};
 
@@ -79,6 +80,8 @@ pub struct ImportedCluster {
     pub slices: Vec<EndpointSlice>,
     /// The loss policy of the service.
     pub loss_policy: LossPolicy,
+    /// The priority of this cluster's export.
+    pub priority: Priority,
     /// The stand-in for each remote endpoint of a headless service in another network: a local address that forwards to the
     /// endpoint. Endpoints without a stand-in are reached at their own address.
     pub stand_ins: BTreeMap<IpAddr, IpAddr>,

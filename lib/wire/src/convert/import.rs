@@ -13,7 +13,7 @@ use tombolo_clusterset::model::snapshot::{
 };
 use tombolo_clusterset::{ClusterId, Label};
 
-use super::service::{service_ports, slices};
+use super::service::{priority, service_ports, slices};
 use super::steering::{steering, steering_message};
 use super::{
     InvalidField, address, address_bytes, check_count, cluster_id, known_value, port, required, service_key,
@@ -103,6 +103,7 @@ impl TryFrom<&v1::ImportedCluster> for ImportedCluster {
             ports: service_ports(&imported.ports)?,
             slices: slices(&imported.slices)?,
             loss_policy: known_value::<v1::LossPolicy, _>("loss_policy", imported.loss_policy)?,
+            priority: priority(imported.priority)?,
             stand_ins: stand_ins.collect::<Result<BTreeMap<IpAddr, IpAddr>, InvalidField>>()?,
             steering: steering(imported.steering.as_ref())?,
         })
@@ -116,6 +117,7 @@ impl From<&Import> for v1::Import {
             ports: imported.ports.iter().map(Into::into).collect(),
             slices: imported.slices.iter().map(Into::into).collect(),
             loss_policy: v1::LossPolicy::from(imported.loss_policy).into(),
+            priority: imported.priority.number().into(),
             stand_ins: imported
                 .stand_ins
                 .iter()

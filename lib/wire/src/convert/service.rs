@@ -9,6 +9,7 @@ use tombolo_clusterset::model::export::{
     Export, ExportRecord, MAX_PORTS, ServicePort, ServiceSpec, ServiceType, SessionAffinity,
 };
 use tombolo_clusterset::model::loss_policy::LossPolicy;
+use tombolo_clusterset::model::priority::Priority;
 use tombolo_clusterset::{Label, Locality};
 
 use super::{
@@ -261,6 +262,7 @@ impl TryFrom<&v1::Export> for Export {
             claimed_created_ms: export.claimed_created_ms,
             spec: ServiceSpec::try_from(spec).map_err(|invalid| invalid.within("spec"))?,
             loss_policy: known_value::<v1::LossPolicy, _>("loss_policy", export.loss_policy)?,
+            priority: priority(export.priority)?,
             slices: slices(&export.slices)?,
             capacity: export.capacity.map(Into::into),
         })
@@ -276,10 +278,15 @@ impl From<&Export> for v1::Export {
             claimed_created_ms: export.claimed_created_ms,
             spec: Some((&export.spec).into()),
             loss_policy: v1::LossPolicy::from(export.loss_policy).into(),
+            priority: export.priority.number().into(),
             slices: export.slices.iter().map(Into::into).collect(),
             capacity: export.capacity.map(Into::into),
         }
     }
+}
+
+pub(super) fn priority(number: u32) -> Result<Priority, InvalidField> {
+    Priority::try_from(number).map_err(|error| InvalidField::new("priority", error.to_string()))
 }
 
 impl TryFrom<&v1::ExportRecord> for ExportRecord {

@@ -144,6 +144,7 @@ fn service(cluster: &ClusterId, number: u32, endpoints: Vec<Endpoint>) -> Import
             .map(|(name, endpoints)| slice(name, endpoints))
             .collect(),
         loss_policy: LossPolicy::default(),
+        priority: Default::default(),
         stand_ins: BTreeMap::new(),
         steering: Default::default(),
     });

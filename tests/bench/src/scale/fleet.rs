@@ -206,6 +206,7 @@ fn export(cluster: &str, number: u32) -> v1::Export {
         claimed_created_ms: 1,
         spec: Some((&http(80)).into()),
         loss_policy: v1::LossPolicy::from(LossPolicy::default()).into(),
+        priority: 0,
         slices: vec![slice],
         capacity: None,
     }

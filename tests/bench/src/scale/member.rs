@@ -236,6 +236,7 @@ async fn renew(sender: mpsc::Sender<v1::PublishRequest>, every: Duration) -> Res
             unix_ms,
             problems: Vec::new(),
             follows_drains: true,
+            follows_priorities: true,
             reports_copies: true,
         }));
         sender.send(renewal).await?;

@@ -74,6 +74,7 @@ fn zoned(endpoints: u8) -> Zoned {
                 ports: world::spec(which, 0).ports,
                 slices: vec![slice],
                 loss_policy: v1::LossPolicy::Degrade.into(),
+                priority: 0,
                 ..Default::default()
             }
         };

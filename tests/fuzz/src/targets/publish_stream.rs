@@ -233,6 +233,7 @@ fn request(step: Step) -> Option<v1::PublishRequest> {
             unix_ms: 1,
             problems: Vec::new(),
             follows_drains: true,
+            follows_priorities: true,
             reports_copies: true,
         })),
         Step::Raw(bytes) => v1::PublishRequest::decode(bytes.as_slice()).ok(),

@@ -211,6 +211,7 @@ fn imported(scenario: &Scenario, spec: &ServiceSpec, cluster: usize, time: f64) 
         ports: spec.ports.clone(),
         slices: vec![slice],
         loss_policy: LossPolicy::default(),
+        priority: Default::default(),
         stand_ins: BTreeMap::new(),
         steering,
     }

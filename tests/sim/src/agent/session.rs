@@ -141,6 +141,7 @@ impl Agent {
                     unix_ms,
                     problems: Vec::new(),
                     follows_drains: true,
+                    follows_priorities: true,
                     reports_copies: true,
                 }));
                 env.net.send_frame(

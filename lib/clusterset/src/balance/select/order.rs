@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::{Rank, Signals};
 use crate::model::locality::Locality;
 use crate::model::name::ClusterId;
-use crate::model::policy::prefers_cheapest;
+use crate::model::policy::{is_local_first, prefers_cheapest};
+use crate::model::priority::Priority;
 use crate::model::snapshot::{Import, ImportedCluster, Snapshot};
 use crate::model::steering::Cost;
 use crate::peers::reachability::{Verdict, verdict};
@@ -60,6 +61,7 @@ pub(super) fn clusters<'a>(
 /// What orders exporters. The first field that differs decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Distance {
+    priority: Priority,
     /// The same for all clusters, unless the service prefers the cheapest one.
     cost: Cost,
     is_remote: bool,
@@ -81,6 +83,7 @@ pub fn rtt_grains(rtt: Duration) -> u128 {
 }
 
 /// The exporters, the own cluster first, then by nearness. If the service prefers the cheapest cluster, the cost comes before both.
+/// The priority comes before all of these.
 ///
 /// RTT counts in steps of [`RTT_STEP`] from the nearest other exporter, so that noise between two equally distant clusters does not
 /// reorder them. A cluster without a measured RTT comes after those with one.
@@ -112,6 +115,7 @@ fn by_distance<'a>(
                 .get(id)
                 .is_some_and(|view| view.locality.region == home);
         let distance = Distance {
+            priority: priority(snapshot, import, id),
             cost: match imported.steering.cost {
                 Some(cost) if counts_cost => cost,
                 _ => Cost(u64::MAX),
@@ -127,6 +131,15 @@ fn by_distance<'a>(
     // The sort is stable and the map ordered: equals stay in the order of their ids.
     exporters.sort_by_key(|(distance, ..)| *distance);
     exporters
+}
+
+/// The priority of the exporter `id` for callers in the cluster of the snapshot. With `local-first`, their own cluster comes first.
+pub(super) fn priority(snapshot: &Snapshot, import: &Import, id: &ClusterId) -> Priority {
+    let stays_first = *id == snapshot.cluster && is_local_first(&import.spec);
+    match import.clusters.get(id) {
+        Some(imported) if !stays_first => imported.priority,
+        _ => Priority::FIRST,
+    }
 }
 
 /// The verdict about one exporter of an import. The own cluster is always used. A cluster that is missing in the snapshot is

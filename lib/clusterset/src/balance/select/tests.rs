@@ -692,3 +692,135 @@ fn the_cheapest_cluster_takes_what_it_can() {
     assert_eq!(annotate(LOCALITY_ANNOTATION, CHEAPEST), "b 100");
     assert_eq!(annotate(MIN_READY_ANNOTATION, "5"), "home 20, b 40, c 40");
 }
+
+/// `home` has the number 2, and `c` the number 1 although it is the farthest. `b` has 3.
+fn with_primary_a() -> World {
+    with_equal_neighbours(&["10.0.0.1", "10.0.0.2"])
+        .link("c", LinkState::Up, Some(90))
+        .priority("c", 1)
+        .priority("home", 2)
+        .priority("b", 3)
+}
+
+fn annotated(mut world: World, name: &str, value: &str) -> World {
+    world.import.spec.annotations.insert(name.into(), value.into());
+    world
+}
+
+#[test]
+fn the_lowest_priority_number_takes_what_it_can() {
+    let world = with_primary_a;
+    let accepting = |percent| steer(world(), "a", |steering| steering.accepted_percent = percent);
+    let cheap_b = |world| {
+        let world = annotated(world, LOCALITY_ANNOTATION, CHEAPEST);
+        steer(world, "b", |steering| steering.cost = Some(Cost(1)))
+    };
+    let heavy_b = |world| steer(world, "b", |steering| steering.weight = 300);
+    let mut returning = world();
+    std::sync::Arc::make_mut(&mut returning.import.history).returning = [(id("a"), 0)].into();
+
+    for (world, expected) in [
+        (world(), "a 100"),
+        (world().link("a", LinkState::Down, None), "c 100"),
+        (accepting(0), "c 100"),
+        (accepting(70), "a 70, c 30"),
+        (returning, "a 25, c 75"),
+        (
+            annotated(world(), MIN_READY_ANNOTATION, "5"),
+            "a 40, c 40, home 20",
+        ),
+        (annotated(world(), LOCALITY_ANNOTATION, LOCAL_FIRST), "home 100"),
+        (world().priority("home", 0), "home 100"),
+        (cheap_b(world()), "a 100"),
+        (cheap_b(world().priority("b", 0)), "b 100"),
+        (heavy_b(world()), "a 100"),
+        (heavy_b(world().priority("b", 0)), "a 25, b 75"),
+    ] {
+        assert_eq!(percentages(&world), expected);
+    }
+}
+
+#[test]
+fn further_tries_follow_the_priorities() {
+    let plan = planned(&with_primary_a(), &zone(""));
+    let tried = drawn(&plan, None, &mut StdRng::seed_from_u64(1));
+
+    let clusters: Vec<&str> = tried.iter().map(|one| one.cluster.as_str()).collect();
+    assert_eq!(clusters, ["a", "c", "home", "home", "b"]);
+}
+
+/// Any world with drains, weights, costs, failbacks and annotations, in which the exports have numbers up to `number_max`.
+fn any_steered_world(number_max: u32) -> impl Strategy<Value = World> {
+    let settings = (
+        0..=number_max,
+        prop::sample::select(vec![100, 100, 40, 0]),
+        prop::sample::select(vec![100, 100, 300]),
+        prop::option::of(1..3u64),
+        prop::option::weighted(0.2, 0..100u8),
+    );
+    let locality = prop::sample::select(vec!["", LOCAL_FIRST, CHEAPEST]);
+    let min_ready = prop::sample::select(vec!["", "", "3", "10"]);
+    let parts = (
+        any_world(),
+        prop::collection::vec(settings, 5),
+        locality,
+        min_ready,
+        any::<bool>(),
+    );
+
+    parts.prop_map(|(mut world, settings, locality, min_ready, ejections_spill)| {
+        let Import {
+            clusters, history, ..
+        } = &mut world.import;
+        for ((id, one), (number, percent, weight, cost, returned)) in clusters.iter_mut().zip(settings) {
+            one.priority = number.try_into().unwrap();
+            one.steering.accepted_percent = percent;
+            one.steering.weight = weight;
+            one.steering.cost = cost.map(Cost);
+            let returning = &mut std::sync::Arc::make_mut(history).returning;
+            returning.extend(returned.map(|percent| (id.clone(), percent)));
+        }
+
+        world.signals.ejections_spill = ejections_spill;
+        let world = annotated(world, LOCALITY_ANNOTATION, locality);
+        annotated(world, MIN_READY_ANNOTATION, min_ready)
+    })
+}
+
+/// Each cluster may round its share down, and the last one gets the rest.
+const ROUNDING: u32 = 10;
+
+/// Checks every number of every exporter, while the others keep theirs.
+fn check_that_no_number_attracts(world: &World) -> Result<(), TestCaseError> {
+    for cluster in world.import.clusters.keys() {
+        let share =
+            |number| planned(&world.clone().priority(cluster.as_str(), number), &zone("")).share_of(cluster);
+        let with_default = share(0);
+
+        for number in 1..=9 {
+            let share = share(number);
+            prop_assert!(
+                share <= with_default + ROUNDING,
+                "{cluster}: {share} with {number}, {with_default} with 0"
+            );
+        }
+    }
+    Ok(())
+}
+
+proptest! {
+    #[test]
+    fn no_priority_raises_the_share_of_its_cluster(world in any_steered_world(0)) {
+        check_that_no_number_attracts(&world)?;
+    }
+
+    /// Equally near clusters are left out. With 0, one shares the calls of its neighbour by their pods. With 1, it gets all that
+    /// this neighbour cannot take, which may be more if the remaining clusters have higher numbers.
+    #[test]
+    fn no_priority_raises_the_share_of_its_cluster_among_other_numbers(mut world in any_steered_world(3)) {
+        for (link, rtt_ms) in world.signals.links.values_mut().zip([30, 10, 50, 20, 40]) {
+            link.rtt = Some(std::time::Duration::from_millis(rtt_ms));
+        }
+        check_that_no_number_attracts(&world)?;
+    }
+}

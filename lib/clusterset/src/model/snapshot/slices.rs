@@ -61,6 +61,7 @@ impl EndpointChanges {
         let ((cluster, old), new) = different.next()?;
         let is_same = old.ports == new.ports
             && old.loss_policy == new.loss_policy
+            && old.priority == new.priority
             && old.stand_ins == new.stand_ins
             && old.steering == new.steering;
         if !is_same || different.next().is_some() {
@@ -95,6 +96,7 @@ impl EndpointChanges {
             claimed_created_ms,
             spec,
             loss_policy,
+            priority,
             capacity,
             slices,
         } = new;
@@ -104,6 +106,7 @@ impl EndpointChanges {
             && old.claimed_created_ms == *claimed_created_ms
             && old.spec == *spec
             && old.loss_policy == *loss_policy
+            && old.priority == *priority
             && old.capacity == *capacity;
 
         Some(Self {
@@ -330,5 +333,22 @@ mod tests {
 
         assert!(changes(export("10.0.0.2", "1")).is_some());
         assert_eq!(changes(export("10.0.0.2", "2")), None);
+    }
+
+    #[test]
+    fn a_new_priority_is_no_change_of_endpoints() {
+        let import = |address, number| {
+            let world = World::new().serves("home", vec![endpoint(address, "")]);
+            world.priority("home", number).import
+        };
+        let changes = |new| EndpointChanges::of_import(&import("10.0.0.1", 1), &new);
+        assert!(changes(import("10.0.0.2", 1)).is_some());
+        assert_eq!(changes(import("10.0.0.2", 2)), None);
+
+        let old = crate::fixtures::sized("home", 1, None).export;
+        let mut new = crate::fixtures::sized("home", 2, None).export;
+        assert!(EndpointChanges::of_published(&old, &new).is_some());
+        new.priority = "1".parse().unwrap();
+        assert_eq!(EndpointChanges::of_published(&old, &new), None);
     }
 }

@@ -151,29 +151,32 @@ impl<'a, F: Fn(&ClusterId, &ClusterId) -> bool> Exporters<'a, F> {
         })
     }
 
-    /// The alternatives that would get calls from `source`. The callers beside running pods use those already.
+    /// The alternatives that would get calls from `source`. The callers beside running pods use those already, unless
+    /// `source` has a lower priority number.
     pub fn receivers(&self, source: &Site<'a>) -> impl Iterator<Item = &Site<'a>> {
         self.alternatives(source).filter(move |site| {
             let to = &site.export.cluster;
+            let serves_own_callers = site.usual() > 0 && site.export.priority <= source.export.priority;
             let would_move = |exporter: &ClusterId, caller: &ClusterId| {
-                (caller != to || site.usual() == 0) && (self.may_import)(exporter, caller)
+                (caller != to || !serves_own_callers) && (self.may_import)(exporter, caller)
             };
 
             site.is_serving() && share_a_caller(&source.export.cluster, to, self.members, would_move)
         })
     }
 
-    /// Divides the pods. A receiver that Tombolo does not scale counts only for the rest, and for as many pods as it has.
+    /// Divides the pods. The receivers with the lowest priority number take what they can, and pass the rest on.
     pub fn cover(&self) -> Cover {
         let mut cover = Cover::default();
 
         for source in self.sites.iter().filter(|site| site.demand() > 0) {
             let receivers = self.receivers(source).filter(|site| !site.is_failing());
-            let (scaled, fixed): (Vec<&Site<'_>>, Vec<_>) =
-                receivers.partition(|site| site.capacity.is_some());
+            let mut receivers: Vec<&Site<'_>> = receivers.collect();
+            receivers.sort_by_key(|site| site.export.priority);
 
-            let rest = cover.divide(source.demand(), &scaled);
-            let missing = rest.saturating_sub(fixed.iter().map(|site| site.usual()).sum());
+            let missing = receivers
+                .chunk_by(|a, b| a.export.priority == b.export.priority)
+                .fold(source.demand(), |pods, equals| cover.place(pods, equals));
             if missing > 0 {
                 cover.missing.insert(source.export.cluster.clone(), missing);
             }
@@ -192,6 +195,16 @@ struct Part<'a> {
 }
 
 impl Cover {
+    /// Returns the `pods` that fit into none of the `receivers`. One that Tombolo does not scale counts only for the rest, and for
+    /// as many pods as it has.
+    fn place(&mut self, pods: u32, receivers: &[&Site<'_>]) -> u32 {
+        let (scaled, fixed): (Vec<&Site<'_>>, Vec<_>) =
+            receivers.iter().partition(|site| site.capacity.is_some());
+
+        let rest = self.divide(pods, &scaled);
+        rest.saturating_sub(fixed.iter().map(|site| site.usual()).sum())
+    }
+
     /// Hands out `pods` by the sizes of the receivers, or by their limits if one has no pods. Returns those that fit nowhere.
     ///
     /// It is the method of Sainte-Laguë, in which more pods never make a part smaller. So the agents, which prepare for a whole
@@ -246,14 +259,21 @@ mod tests {
     type Size = (u32, Option<u32>);
 
     /// The wanted pods of both receivers, and the missing ones.
-    fn divide(pods: u32, [east, west]: [Size; 2]) -> [u32; 3] {
+    fn divide(pods: u32, receivers: [Size; 2]) -> [u32; 3] {
+        divide_with_priorities(pods, receivers, [0, 0])
+    }
+
+    fn divide_with_priorities(pods: u32, [east, west]: [Size; 2], numbers: [u32; 2]) -> [u32; 3] {
         let world = World::new().member("east", "us").member("west", "us");
         let members: Vec<_> = world.snapshot.clusters.values().collect();
-        let records = [
+        let mut records = [
             sized("home", pods, None),
             sized("east", east.0, east.1),
             sized("west", west.0, west.1),
         ];
+        for (record, number) in records[1..].iter_mut().zip(numbers) {
+            record.export.priority = number.try_into().unwrap();
+        }
         let mut exporters = Exporters::new(&members, &records.each_ref().map(|one| &one.export), |_, _| true);
         exporters.set_leaving(&id("home"), ALL_PERCENT);
 
@@ -271,6 +291,39 @@ mod tests {
             ([(1, Some(5)), (3, None)], [5, 0, 5]),
         ] {
             assert_eq!(divide(12, receivers), expected, "{receivers:?}");
+        }
+    }
+
+    #[test]
+    fn floors_rise_first_in_the_receivers_with_the_lowest_number() {
+        for (receivers, expected) in [
+            ([(2, Some(30)), (1, Some(30))], [0, 13, 0]),
+            ([(2, Some(30)), (1, Some(5))], [10, 5, 0]),
+            ([(2, Some(30)), (9, None)], [5, 0, 0]),
+            ([(2, Some(4)), (1, Some(5))], [4, 5, 6]),
+        ] {
+            assert_eq!(
+                divide_with_priorities(12, receivers, [2, 1]),
+                expected,
+                "{receivers:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_standby_grows_for_its_own_callers() {
+        let world = World::new().member("east", "us");
+        let members: Vec<_> = world.snapshot.clusters.values().collect();
+        let primary = sized("home", 6, None).export;
+
+        for (number, expected) in [("0", None), ("1", Some(7))] {
+            let mut standby = sized("east", 1, Some(30)).export;
+            standby.priority = number.parse().unwrap();
+            let only_for_itself = |by: &ClusterId, to: &ClusterId| by == to || *by == id("home");
+            let mut exporters = Exporters::new(&members, &[&primary, &standby], only_for_itself);
+            exporters.set_leaving(&id("home"), ALL_PERCENT);
+
+            assert_eq!(exporters.cover().wanted.get("east").copied(), expected);
         }
     }
 

@@ -157,10 +157,16 @@ fn usual_and_ready(site: &Site<'_>) -> u32 {
     site.usual().min(site.export.ready_replicas())
 }
 
-/// The cheapest cluster has as many pods as the dearer ones together.
+/// The cheapest cluster has as many pods as the dearer ones together. Costs count only among those with the lowest priority number.
 fn for_price(own: &Site<'_>, others: &[Site<'_>]) -> u32 {
-    let serving = || others.iter().filter(|site| site.leaving_percent == 0);
-    let is_cheapest = serving().all(|site| cost(site.steering) >= cost(own.steering));
+    let priority = own.export.priority;
+    let serving = || {
+        others
+            .iter()
+            .filter(|site| site.leaving_percent == 0 && site.export.priority <= priority)
+    };
+    let is_cheapest =
+        serving().all(|site| site.export.priority == priority && cost(site.steering) >= cost(own.steering));
     if !prefers_cheapest(&own.export.spec) || !own.is_serving() || !is_cheapest {
         return 0;
     }
@@ -170,16 +176,20 @@ fn for_price(own: &Site<'_>, others: &[Site<'_>]) -> u32 {
     pods.reduce(u32::saturating_add).map_or(0, |pods| pods.max(1))
 }
 
-/// The ramp of each cluster in `import` that Tombolo scales, and that is cheaper than another one.
+/// The ramp of each cluster in `import` that Tombolo scales, and that is cheaper than another one of its priority.
 #[must_use]
 pub fn ramps(import: &Import, records: &[&ExportRecord]) -> BTreeMap<ClusterId, Ramp> {
     if !prefers_cheapest(&import.spec) {
         return BTreeMap::new();
     }
-    let highest = import.clusters.values().map(|one| cost(one.steering)).max();
 
     let ramp = |ExportRecord { export, .. }: &ExportRecord| {
-        let is_cheaper = Some(cost(import.clusters.get(&export.cluster)?.steering)) < highest;
+        let own = import.clusters.get(&export.cluster)?;
+        let mut equals = import
+            .clusters
+            .values()
+            .filter(|one| one.priority == own.priority);
+        let is_cheaper = equals.any(|one| cost(one.steering) > cost(own.steering));
         if !is_cheaper {
             return None;
         }

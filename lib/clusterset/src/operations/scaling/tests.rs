@@ -437,6 +437,37 @@ fn the_cheapest_cluster_wakes_and_sleeps_only_after_its_autoscaler_has_shrunk_it
 }
 
 #[test]
+fn a_cheap_standby_starts_no_pods_for_its_price() {
+    let mut stage = Stage::new(0, HPA);
+    let own = Arc::make_mut(&mut stage.service.own);
+    own.spec
+        .annotations
+        .insert("tombolo.io/locality".to_owned(), "cheapest".to_owned());
+    own.priority = "1".parse().unwrap();
+
+    stage.steering("home").cost = Some(Cost(2));
+
+    assert_eq!(stage.run(5), []);
+}
+
+#[test]
+fn calls_wait_for_the_pods_of_a_cheaper_cluster_only_among_equal_priorities() {
+    let records = [&sized("home", 1, Some(30)), &sized("east", 6, Some(30))];
+
+    for (number, expected) in [(0, vec![id("home")]), (1, Vec::new())] {
+        let world = World::new().serves("home", Vec::new()).serves("east", Vec::new());
+        let mut import = world.priority("east", number).import;
+        import
+            .spec
+            .annotations
+            .insert("tombolo.io/locality".to_owned(), "cheapest".to_owned());
+        import.clusters.get_mut("home").unwrap().steering.cost = Some(Cost(1));
+
+        assert_eq!(Vec::from_iter(ramps(&import, &records).into_keys()), expected);
+    }
+}
+
+#[test]
 fn wrong_annotations_are_refused() {
     let annotations = |target: &str, range: &str| {
         let both = [("tombolo.io/scale", target), ("tombolo.io/replicas", range)];
