@@ -260,7 +260,7 @@ recovery: ## A lost hub is restored by the runbook, and a restored copy of a mem
 production: ## `leave` under traffic, lost brokers and agents, and the commands that find causes
 rollouts: ## Ten rollouts of Tombolo fail no request
 shared-network: ## Sidecars in three clusters of one network connect directly, and fail over in a drill, a loss and a drain
-standby-drain: ## A drain waits for the pods of a standby, and moves public calls
+standby-drain: ## A drain waits for the pods of a standby, follows priorities, and moves public calls
 standby-gitops: ## Floors hold while Helm and the library of Flux apply the manifests
 standby-loss: ## A standby scales up after the loss of the primary
 standby-price: ## Pods follow a change of prices

@@ -1,6 +1,6 @@
 //! Drains, costs and residency under `tombolo up`. The callers count for themselves where their calls went.
 
-mod stage;
+pub(crate) mod stage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;

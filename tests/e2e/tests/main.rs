@@ -18,6 +18,7 @@ mod end_to_end;
 mod first_use;
 mod manifests;
 mod observability;
+mod priorities;
 mod refusals;
 mod repeats;
 mod requests;

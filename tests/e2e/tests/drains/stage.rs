@@ -117,14 +117,14 @@ pub(super) fn ask(mut stream: &TcpStream) -> io::Result<String> {
 }
 
 /// An HTTP server that answers with the name of its cluster.
-pub(super) struct Server {
+pub(crate) struct Server {
     address: SocketAddr,
     status: Arc<AtomicU16>,
     accepting: Stoppable<()>,
 }
 
 impl Server {
-    fn start(address: SocketAddr, cluster: &'static str) -> Self {
+    pub(crate) fn start(address: SocketAddr, cluster: &'static str) -> Self {
         let listener = TcpListener::bind(address).expect("the address is free");
         let status = Arc::new(AtomicU16::new(200));
         let shared = Arc::clone(&status);

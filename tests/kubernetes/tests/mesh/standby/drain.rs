@@ -1,11 +1,12 @@
-//! Drains behind HAProxy, which probes both Gateways.
+//! Drains behind HAProxy, which probes both Gateways, and drains of a primary with two standbys.
 
 use std::fs;
 use std::process::Command;
 use std::thread;
 
 use tempfile::NamedTempFile;
-use tombolo_test_support::{Running, eventually};
+use tombolo_bed::Cluster;
+use tombolo_test_support::{Running, eventually, within};
 
 use super::load::{Call, Load, count, free_address};
 use super::stage::{PAGE, Stage, annotate, await_condition, deploy, field, kubectl, manifest, open_gateway};
@@ -77,6 +78,70 @@ fn a_drain_prepares_the_standby_and_moves_public_traffic() {
         .collect();
     println!("{} calls, failed: {failed:?}", calls.len());
     assert!(failed.is_empty());
+}
+
+#[test]
+#[ignore = "needs real clusters; `make standby-drain` runs it"]
+fn a_standby_calls_the_primary_and_a_drain_prepares_only_number_1() {
+    let stage = Stage::with_pods(&[6, 1, 1], "");
+    let clusters = ["c1", "c2", "c3"].map(|name| stage.testbed.cluster(name));
+    let [_, two, three] = clusters;
+    for cluster in clusters {
+        apply(cluster, manifest(PAGE, "Role"));
+        apply(cluster, manifest(PAGE, "ServiceExport"));
+        kubectl(cluster, "wait serviceexport/checkout --for=condition=Scalable");
+    }
+    annotate(two, "priority=1");
+    annotate(three, "priority=2");
+    stage.await_output("drain c1 --dry-run", "c2 (1, needs 7), c3 (1)");
+
+    println!("a client without a sidecar, beside a ready pod of the standby");
+    for cluster in [two, three] {
+        // A connection from before the detour would stay with the local pod.
+        await_detour(cluster);
+        kubectl(
+            cluster,
+            "run client --image=queue:test -- load http://checkout.shop.svc.clusterset.local:8080/",
+        );
+        kubectl(cluster, "wait pod/client --for=condition=Ready --timeout=120s");
+        await_client_served_by(cluster, "c1");
+    }
+
+    stage.expect(DRAIN, 0, "waiting: shop/checkout in c2 has");
+    let floors = [two, three].map(|cluster| field(cluster, "hpa", ".spec.minReplicas"));
+    assert_eq!(floors, ["7", "1"]);
+    await_client_served_by(three, "c2");
+
+    stage.expect(
+        "undrain c1 --step-duration=5s --steps=100",
+        0,
+        "c1 accepts all calls",
+    );
+    await_client_served_by(two, "c1");
+}
+
+/// Waits until the derived Service no longer selects the local pods.
+fn await_detour(cluster: &Cluster) {
+    within(TIMEOUT, "the detour begins", || {
+        let selectors = kubectl(cluster, "get services -o=jsonpath={.items[*].spec.selector.app}");
+        (selectors == "checkout").then_some(()).ok_or(selectors)
+    });
+}
+
+/// Waits until `server` has answered the last hundred calls of the pod `client`.
+fn await_client_served_by(cluster: &Cluster, server: &str) {
+    within(
+        TIMEOUT,
+        &format!("{server} serves the client in {}", cluster.name()),
+        || {
+            let log = kubectl(cluster, "logs client --tail=100");
+            let served = log
+                .lines()
+                .filter(|call| call.ends_with(&format!(" {server}")))
+                .count();
+            (served == 100).then_some(()).ok_or(log)
+        },
+    );
 }
 
 /// Makes the mistakes of a new user on the way.

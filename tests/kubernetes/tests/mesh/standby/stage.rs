@@ -1,4 +1,4 @@
-//! The two clusters, and what a user does in them.
+//! The clusters, and what a user does in them.
 
 use tombolo_bed::{Cluster, ClusterSpec, Installation, Testbed, program_image};
 use tombolo_conformance::GatewayApiSuite;
@@ -19,11 +19,17 @@ pub(super) struct Stage {
 impl Stage {
     /// Nothing has opted in yet.
     pub(super) fn start(options: &str) -> Self {
+        Self::with_pods(&[6, 1], options)
+    }
+
+    /// Like [`Self::start`], with a cluster for each number of `pods`.
+    pub(super) fn with_pods(pods: &[u32], options: &str) -> Self {
         let image =
             program_image("docker.io/library/queue:test", &load::program(), &[]).expect("the image is built");
-        let stage = Self::without_application(options);
+        let stage = Self::with_clusters(pods.len(), options);
 
-        for (cluster, pods) in stage.clusters().into_iter().zip([6, 1]) {
+        for (number, &pods) in (1..).zip(pods) {
+            let cluster = stage.testbed.cluster(&format!("c{number}"));
             cluster.load_image(&image).expect("the image is loaded");
             deploy(cluster);
             apply(cluster, PLAIN_EXPORT);
@@ -33,7 +39,12 @@ impl Stage {
     }
 
     pub(super) fn without_application(options: &str) -> Self {
-        let specs = [1, 2].map(|number| ClusterSpec::numbered(number).quick_dns().apart());
+        Self::with_clusters(2, options)
+    }
+
+    fn with_clusters(count: usize, options: &str) -> Self {
+        let specs = (1..).map(|number| ClusterSpec::numbered(number).quick_dns().apart());
+        let specs: Vec<ClusterSpec> = specs.take(count).collect();
         let (testbed, installation) = start_joined(&specs, options);
         Self {
             testbed,
