@@ -64,6 +64,10 @@ impl Counts {
         self.requests.saturating_add(self.connections)
     }
 
+    pub(super) fn has_timeouts(&self) -> bool {
+        self.outcomes.get(CallClass::Silence.as_str()) > Some(&0)
+    }
+
     /// The share of `first` comes first, also if it has served nothing.
     pub(super) fn line(&self, first: &ClusterId) -> String {
         if self.calls() == 0 {

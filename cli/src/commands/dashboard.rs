@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tombolo_dashboard::{Answer, Clusterset, Page, RiskItem};
 use tombolo_observability::report::{self, Report};
 
+use super::refusals::Refusals;
 use super::risks;
 use crate::args::{Dashboard, Target};
 use crate::interrupt::interrupted;
@@ -76,6 +77,24 @@ impl PageAddress {
             .iter()
             .all(|cluster| matches!(cluster, ClusterAccess::Local { .. }))
     }
+
+    /// The error is a sentence for the user.
+    fn brokers(&self) -> Result<BrokerConnector, String> {
+        let mut target = self.target.clone();
+        if self.is_local() {
+            // The environment may name the brokers of another clusterset.
+            target.broker = None;
+            target.identity = None;
+        } else if target.identity.is_none() {
+            return Err("To see this, start `tombolo dashboard` with --identity.".to_owned());
+        }
+
+        BrokerConnector::from_target(&target).map_err(unknown)
+    }
+}
+
+fn unknown(error: anyhow::Error) -> String {
+    format!("This is not known: {error:#}")
 }
 
 impl Clusterset for PageAddress {
@@ -85,19 +104,19 @@ impl Clusterset for PageAddress {
 
     fn risks(&self) -> BoxFuture<'_, Result<Vec<RiskItem>, String>> {
         Box::pin(async {
-            let mut target = self.target.clone();
-            if self.is_local() {
-                // The environment may name the brokers of another clusterset.
-                target.broker = None;
-                target.identity = None;
-            } else if target.identity.is_none() {
-                return Err("To see this, start `tombolo dashboard` with --identity.".to_owned());
-            }
-
-            let unknown = |error: anyhow::Error| format!("This is not known: {error:#}");
-            let connector = BrokerConnector::from_target(&target).map_err(unknown)?;
-            let (_, records) = from_brokers(&connector).await.map_err(unknown)?;
+            let (_, records) = from_brokers(&self.brokers()?).await.map_err(unknown)?;
             Ok(risks::of(&records))
+        })
+    }
+
+    fn refusals(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async {
+            let mut refusals = Refusals::default();
+            // `risks` shows the error.
+            if let Ok(connector) = self.brokers() {
+                refusals.ask(&connector).await;
+            }
+            refusals.sentences()
         })
     }
 

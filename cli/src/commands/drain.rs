@@ -23,6 +23,7 @@ use self::preview::Preview;
 use self::report::{DrainResult, Progress};
 use super::status;
 use crate::args::{self, Format, Target};
+use crate::commands::refusals::Refusals;
 use crate::operator::callers::Callers;
 use crate::operator::view::{From, View};
 use crate::operator::{BrokerConnector, applications, status_error, stragglers};
@@ -155,6 +156,8 @@ struct DrainTarget {
     own_names: Option<OwnNames>,
     /// It knows all brokers, so that the command outlives each of them.
     connector: BrokerConnector,
+    /// Those that were seen while this command watched the steps.
+    refusals: Refusals,
     close_after: Option<Duration>,
     format: Format,
 }
@@ -183,6 +186,7 @@ impl DrainTarget {
             own_names: read.map(|read| OwnNames::of(&cluster, read)),
             accepted_percent: member.view.steering.accepted_percent,
             last: None,
+            refusals: Refusals::default(),
             close_after: None,
             outdated: outdated.collect::<BTreeSet<_>>().into_iter().collect(),
             format: target.output,
@@ -266,6 +270,22 @@ impl DrainTarget {
 
     /// Shows the progress until the drain has ended.
     async fn watch(&mut self) -> Result<ExitCode> {
+        let connector = self.connector.clone();
+        let mut refusals = Refusals::default();
+        let drain = tokio::select! {
+            ended = self.show_progress() => ended?,
+            never = refusals.watch(&connector) => match never {},
+        };
+
+        refusals.ask(&connector).await;
+        if matches!(drain.end, Some(End::RolledBack(_))) {
+            refusals.await_report(&connector).await;
+        }
+        self.refusals = refusals;
+        self.finish(Some(drain)).await
+    }
+
+    async fn show_progress(&mut self) -> Result<Drain> {
         if let Some(note) = report::outdated_note(&self.outdated) {
             warn(&note);
         }
@@ -280,7 +300,7 @@ impl DrainTarget {
                 self.tell(&line)?;
             }
             if drain.end.is_some() {
-                return self.finish(Some(drain)).await;
+                return Ok(drain);
             }
             sleep(POLL_EVERY).await;
         }

@@ -23,6 +23,7 @@ mod join;
 mod kubernetes;
 mod leave;
 mod operators;
+mod refusals;
 mod remainder;
 mod resolve;
 mod risks;

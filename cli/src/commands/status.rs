@@ -288,7 +288,7 @@ pub(super) async fn brokers(target: &Target) -> BTreeMap<u64, bool> {
         .collect()
 }
 
-async fn query_brokers(
+pub(super) async fn query_brokers(
     brokers: &BTreeSet<HostPort>,
     connector: &BrokerConnector,
 ) -> Vec<v1::GroupStatusReply> {

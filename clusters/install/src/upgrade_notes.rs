@@ -339,6 +339,19 @@ const NOTES: &[Note] = &[
         change: "the `retry` of an HTTPRoute repeats no POST or PATCH after a reset or a timeout, and retries gRPC's `UNAVAILABLE`",
         remedy: "to repeat every method, use `retries` of a TrafficPolicy with `on: [Reset, Timeout]` instead",
     },
+    Note {
+        since: Release::new(0, 7, 0),
+        needs_mesh: false,
+        change: "this cluster refuses HTTP and gRPC calls of other clusters after its pods have collapsed under them. Its gateways read \
+                 these requests, and need more CPU",
+        remedy: "to take all calls, annotate the ServiceExport with `tombolo.io/remote-calls-per-pod: unlimited`",
+    },
+    Note {
+        since: Release::new(0, 7, 0),
+        needs_mesh: false,
+        change: "callers no longer guess the room of a standby, so a standby of an earlier release gets all their calls in a failover",
+        remedy: "upgrade the standby clusters first",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.

@@ -333,6 +333,20 @@ tests:
               runbook: "docs/tasks/troubleshooting.md#requests-fail"
   - interval: 1m
     input_series:
+      - { series: 'tombolo_remote_calls_refused_total{destination_service_namespace="shop",destination_service_name="cart",pod="a"}', values: 0+600x20 }
+      - { series: 'tombolo_remote_calls_refused_total{destination_service_namespace="shop",destination_service_name="web",pod="a"}', values: 0+1x20 }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TomboloRemoteCallsRefused, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: TomboloRemoteCallsRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, destination_service_namespace: shop, destination_service_name: cart }
+            exp_annotations:
+              summary: "shop/cart refuses calls of other clusters"
+              description: "It is at its limit for these calls. Add pods, or check `tombolo.io/remote-calls-per-pod` of its ServiceExport."
+              runbook: "docs/tasks/troubleshooting.md#a-cluster-refuses-calls"
+  - interval: 1m
+    input_series:
       - { series: 'tombolo_sidecar_requests_pending{service="shop/cart"}', values: 50x20 }
       - { series: 'tombolo_sidecar_requests_pending{service="shop/web"}', values: 0 50 0x18 }
     alert_rule_test:

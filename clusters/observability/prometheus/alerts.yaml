@@ -276,6 +276,14 @@ groups:
             In {{ .Labels.destination_cluster }}, {{ .Value | humanizePercentage }} succeed.
             {{- end }}
           runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
+      - alert: TomboloRemoteCallsRefused
+        expr: sum by (destination_service_namespace, destination_service_name) (rate(tombolo_remote_calls_refused_total[2m])) > 0.1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.destination_service_namespace }}/{{ $labels.destination_service_name }} refuses calls of other clusters"
+          description: "It is at its limit for these calls. Add pods, or check `tombolo.io/remote-calls-per-pod` of its ServiceExport."
+          runbook: "docs/tasks/troubleshooting.md#a-cluster-refuses-calls"
       - alert: TomboloRequestsWait
         expr: sum by (service) (tombolo_sidecar_requests_pending) > 10
         for: 5m

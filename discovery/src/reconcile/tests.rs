@@ -529,8 +529,9 @@ fn the_limit_for_remote_calls_reaches_the_snapshot_and_not_the_brokers() {
     for (value, limit, reason) in [
         ("'8'", "8", "Valid"),
         ("0.5", "0.5", "Valid"),
-        ("many", "adaptive", "InvalidAnnotation"),
-        ("few", "adaptive", "InvalidAnnotation"),
+        // The default applies, and a service with one exporter has no limit.
+        ("many", "unlimited", "InvalidAnnotation"),
+        ("few", "unlimited", "InvalidAnnotation"),
         ("unlimited", "unlimited", "Valid"),
     ] {
         let annotated =

@@ -12,9 +12,10 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tombolo_clusterset::balance::moves::{
-    Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, further_warning, warning_start,
+    Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, further_warning, refusal_warning, warning_start,
 };
 use tombolo_clusterset::model::policy::FAILBACK_ANNOTATION;
+use tombolo_clusterset::model::remote_calls::REMOTE_CALLS_ANNOTATION;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use crate::platform::ClusterProblem;
@@ -84,7 +85,12 @@ impl MoveReports {
         });
 
         let counts = self.0.borrow();
-        let notable = || counts.iter().filter(|(_, count)| count.published.are_notable());
+        let mut notable: Vec<_> = counts
+            .iter()
+            .filter(|(_, count)| count.published.are_notable())
+            .collect();
+        notable.sort_by_key(|(moved, count)| urgency(moved, count));
+        let notable = || notable.iter().copied();
 
         // The brokers keep only the first warnings, so the summary of the last ones comes first.
         let further: BTreeSet<&ServiceKey> = notable()
@@ -105,6 +111,17 @@ impl MoveReports {
             summary.into_iter().chain(single).collect(),
         )
     }
+}
+
+/// The lowest value comes first: refusals, and then the service that serves least in the cluster that calls leave.
+fn urgency(moved: &Move, count: &Count) -> (bool, u64) {
+    let success_percent = match count.published.recent {
+        // A dead cluster gets few probes.
+        Some(recent) => recent.from.percent().unwrap_or(0),
+        None => u64::MAX,
+    };
+
+    (moved.cause != Cause::Refusal, success_percent)
 }
 
 impl Collector for MoveReports {
@@ -179,6 +196,16 @@ fn warning(moved: &Move, count: &Count) -> ClusterProblem {
                 advice: format!(
                     "to close them, add `{FAILBACK_ANNOTATION}: 30s` to `exportedAnnotations` of the ServiceExport; \
                      if each cluster has its own data, their clients then switch stores again"
+                ),
+                is_warning: true,
+            };
+        }
+        Cause::Refusal => {
+            let percent = count.published.recent.and_then(|recent| recent.percent_refused());
+            return ClusterProblem {
+                message: refusal_warning(moved, percent.unwrap_or_default()),
+                advice: format!(
+                    "add pods in {from}, or set `{REMOTE_CALLS_ANNOTATION}` of its ServiceExport to two thirds of a pod's workers"
                 ),
                 is_warning: true,
             };
@@ -304,6 +331,45 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_is_named_by_the_receiver_and_by_the_caller() {
+        let table = [
+            (
+                "west",
+                "west refuses 60% of other clusters' calls to shop/web at its limit",
+            ),
+            (
+                "east",
+                "west refuses 60% of east's calls to shop/web at its limit",
+            ),
+        ];
+
+        for (sender, expected) in table {
+            let refusal = Move {
+                service: key("shop/web"),
+                from: cluster("west"),
+                to: cluster(sender),
+                cause: Cause::Refusal,
+            };
+            let calls = MovedCalls {
+                new: 60,
+                recent: Some(recent(60)),
+            };
+            let sent = moves_report([(&refusal, &calls)].into_iter());
+            assert_eq!(
+                sent.moves,
+                [],
+                "agents of earlier releases would take it for a failover"
+            );
+
+            let reports = MoveReports::default();
+            reports.add(reported_moves(&sent).unwrap());
+            let warning = reports.next_publication().1.remove(0);
+            assert_eq!(warning.message, expected);
+            assert!(is_warning_about(expected, "shop/web") && !is_warning_about(expected, "shop/we"));
+        }
+    }
+
+    #[test]
     fn every_service_whose_calls_move_is_named() {
         let names: Vec<String> = (0..20).map(|number| format!("shop/s{number}")).collect();
         let moved = |name: &String| Move {
@@ -328,6 +394,26 @@ mod tests {
         };
         assert_eq!(warnings.len(), WARNINGS_MAX + 1);
         assert!(names.iter().all(|name| is_named(name)) && !is_named("shop/s"));
+    }
+
+    #[test]
+    fn the_service_that_serves_least_comes_first() {
+        let reports = MoveReports::default();
+        for (name, succeeded) in [("shop/a", 9), ("shop/b", 5), ("shop/c", 0)] {
+            let moved = Move {
+                service: key(name),
+                from: cluster("east"),
+                to: cluster("west"),
+                cause: Cause::Overflow,
+            };
+            let from = Successes { calls: 10, succeeded };
+            let recent = Some(RecentCalls { from, ..recent(90) });
+            reports.add(vec![(moved, MovedCalls { new: 1, recent })]);
+        }
+
+        let warnings = reports.next_publication().1;
+        assert!(is_warning_about(&warnings[0].message, "shop/c"), "{warnings:?}");
+        assert!(is_warning_about(&warnings[2].message, "shop/a"), "{warnings:?}");
     }
 
     #[test]

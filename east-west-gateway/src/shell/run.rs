@@ -124,6 +124,8 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     register_workers(ours);
     let tunnel_metrics = tombolo_tunnel::Metrics::register(ours.sub_registry_with_prefix("tunnel"));
 
+    let receivers = tombolo_proxy::Receivers::register(startup.registry());
+
     let phases = shutdown_phases(&shutdown, own_ports, drain_time);
     let state: Arc<OnceLock<state::Reader>> = Arc::default();
     let observer = Observer::of_gateway(site.cluster.clone());
@@ -174,6 +176,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         tunnels: Arc::new(pool.clone()),
         metrics: Arc::new(metrics.clone()),
         observer,
+        receivers,
         own: None,
         pod: Vec::new(),
         local_first,

@@ -130,6 +130,7 @@ async fn sidecars_reach_other_clusters_through_their_own_gateway() {
             source: identity.id(),
             client: SocketAddr::from(([127, 0, 0, 1], 40_000)),
             is_http1: false,
+            payload: Default::default(),
             client_hello: None,
             pod: Default::default(),
             cluster: Some("kind".parse().unwrap()),

@@ -8,7 +8,7 @@ use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::export::ServicePort;
 use tombolo_clusterset::model::places::Target;
-use tombolo_clusterset::model::snapshot::{Import, Scope, Snapshot};
+use tombolo_clusterset::model::snapshot::{Import, LocalExport, Scope, Snapshot};
 
 /// The placeholder name for an address that belongs to no service.
 #[expect(clippy::expect_used, reason = "the text is a valid name")]
@@ -33,6 +33,15 @@ impl PortId {
     pub(crate) fn find<'s>(&self, snapshot: &'s Snapshot) -> Option<(&'s Import, &'s ServicePort)> {
         let service = snapshot.service(self.scope, &self.service)?;
         Some((service, service.port(self.protocol, self.port)?))
+    }
+
+    /// This cluster's export of the service and its port, if `snapshot` has both.
+    pub(crate) fn find_export<'s>(
+        &self,
+        snapshot: &'s Snapshot,
+    ) -> Option<(&'s LocalExport, &'s ServicePort)> {
+        let export = snapshot.exports.get(&self.service)?;
+        Some((export, export.spec.port(self.protocol, self.port)?))
     }
 
     pub(crate) fn of_target(scope: Scope, target: &Target, protocol: Protocol) -> Self {

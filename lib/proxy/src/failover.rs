@@ -69,14 +69,16 @@ impl PortFailover {
     pub(crate) fn on_chosen(&self, cluster: &ClusterId, reason: Reason<'_>, now: Instant) {
         if let Reason::MovedFrom(from) = reason {
             self.count_move(from, cluster, Cause::Overflow, now);
-        } else if let Some(spill) = self.spill.as_ref().filter(|spill| !spill.usual.contains(cluster)) {
+        } else if reason != Reason::Refusal
+            && let Some(spill) = self.spill.as_ref().filter(|spill| !spill.usual.contains(cluster))
+        {
             self.count_move(&spill.from, cluster, Cause::Ejection, now);
         }
     }
 
     /// A call to `cluster` is open from now on. [`Self::finish`] must follow.
-    pub(crate) fn begin(&self, cluster: &ClusterId) {
-        self.memory.lock().rule.begin(cluster);
+    pub(crate) fn begin(&self, cluster: &ClusterId, now: Instant) {
+        self.memory.lock().rule.begin(cluster, now);
     }
 
     /// Records the end of a call to `cluster`. Without a `result`, only the number of open calls changes. `public` is the
@@ -90,11 +92,11 @@ impl PortFailover {
     ) {
         let memory = &mut *self.memory.lock();
         let Some(result) = result else {
-            return memory.rule.finish(cluster, None);
+            return memory.rule.finish(cluster, None, now);
         };
 
         let counts = public.is_none_or(|client| memory.public.counts(cluster, client, result.end, now));
-        memory.rule.finish(cluster, counts.then_some(result));
+        memory.rule.finish(cluster, counts.then_some(result), now);
         memory.served.on_result(cluster, result.end.is_success(), now);
     }
 
@@ -108,21 +110,7 @@ impl PortFailover {
     }
 
     /// The moves of recent calls.
-    pub(crate) fn report(&self, now: Instant) -> impl Iterator<Item = (Move, MovedCalls)> {
-        let ways = self.memory.lock().served.report(now);
-
-        ways.into_iter().map(|((from, to, cause), new, recent)| {
-            let service = self.service.clone();
-            let recent = Some(recent);
-            (
-                Move {
-                    service,
-                    from,
-                    to,
-                    cause,
-                },
-                MovedCalls { new, recent },
-            )
-        })
+    pub(crate) fn report(&self, now: Instant) -> Vec<(Move, MovedCalls)> {
+        self.memory.lock().served.report(&self.service, now)
     }
 }

@@ -71,7 +71,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
         let BackendConnection {
             attempt,
             backend,
-            is_nested,
+            handling,
             attempts,
             ..
         } = match connected {
@@ -100,7 +100,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
             }
         });
 
-        let (datagrams, backend) = match (Box::pin(client.accept(is_nested)).await?, backend) {
+        let (datagrams, backend) = match (Box::pin(client.accept(handling)).await?, backend) {
             (Channel::Datagrams(datagrams), Backend::Datagrams(backend)) => (datagrams, backend),
             (client, backend) => {
                 drop(route);

@@ -5,9 +5,12 @@
 //! limit ─▶ detect ─┬─▶ other: route ─▶ pod of the client ─▶ access rules of the endpoints ─▶ connect ─▶ copy
 //!                  └─▶ HTTP to a service with several exporters: `requests`
 //! ```
+//!
+//! [`remote_calls`] limits what flows from tunnels send to an export.
 
 mod endpoint_rules;
 mod refusing_ports;
+mod remote_calls;
 mod requests;
 
 use std::net::{IpAddr, SocketAddr};
@@ -15,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use futures_util::future::OptionFuture;
+use futures_util::future::{BoxFuture, Either, OptionFuture};
 use parking_lot::Mutex;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::model::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::places::Target;
@@ -28,11 +31,12 @@ use tombolo_clusterset::model::snapshot::{Scope, Snapshot};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
-use tombolo_tunnel::{ClientPod, FlowPath, IncomingFlow, when_woken};
+use tombolo_tunnel::{ClientPod, FlowPath, IncomingFlow, Payload, Refusal, when_woken};
 
 use self::endpoint_rules::{EndpointRules, FlowCaller, Parties};
 pub use self::refusing_ports::RefusingPort;
 use self::refusing_ports::RefusingPorts;
+use self::remote_calls::{Counted, ReadFlow};
 pub use self::requests::IDLE_GRACE;
 use self::requests::Requests;
 use crate::callee::{Callee, PortId};
@@ -40,6 +44,7 @@ use crate::codec::Version;
 use crate::flow::detect::{self, Expectation, PATIENCE, Protocol as Spoken, SILENCE};
 use crate::flow::{self, Client, Permit};
 use crate::listen::Listeners;
+use crate::receivers::RemoteCall;
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, JudgedCall};
 use crate::upstream::backends::{self, Side};
 use crate::upstream::endpoints::affinity_key;
@@ -79,6 +84,8 @@ enum Opened {
     /// Its bytes pass unread. It has a backend already if its client was silent at first.
     Bytes(Client, Box<Route>, Option<Box<BackendConnection>>),
     Requests(Stream, Version),
+    /// It comes from another cluster, and its requests count against a limit.
+    ReadFlow(Box<ReadFlow>),
 }
 
 /// Where a flow goes.
@@ -229,16 +236,21 @@ impl Gateway {
         let permit = Permit::new(process, limit, client.source(address));
         let retirement = match (&client, &opening.target.endpoint) {
             (Client::Tunnel(flow), Some(_)) if direction == Direction::Inbound => Some(Box::pin(
-                self.retire_when_outdated(flow.path(), &id, opening.target.clone()),
+                self.retire_when_outdated(flow.path(), flow.header().payload, &id, opening.target.clone()),
             )),
             _ => None,
         };
 
-        let target = Box::new(opening.target.clone());
+        // The target, and the flow's place within a cap. One box keeps the task small.
+        let mut kept = Box::new((opening.target.clone(), None));
         let has_kube_proxy = matches!(opening.destination, Destination::Import { own_last: true });
         let opened = Box::pin(async {
             match permit {
                 Ok(permit) => {
+                    kept.1 = match self.admit_connection(&client, &id, direction) {
+                        Ok(call) => call,
+                        Err(full) => return Err(client.refuse(full).await),
+                    };
                     let opened = self.open(client, &mut caller, &id, opening, &mut record).await?;
                     // Without a box, the task would keep room for it as long as the flow lasts.
                     Ok(Box::new((permit, opened)))
@@ -248,11 +260,14 @@ impl Gateway {
         });
         let opened = match opened.await {
             Ok(opened) => opened,
-            Err(error) => return self.end(record, Err(error), *target),
+            Err(error) => return self.end(record, Err(error), kept.0),
         };
         // The braces move the box, so that it is freed at the end of this statement.
-        let (_permit, client, route, connected) = match *{ opened } {
-            (permit, Opened::Bytes(client, route, connected)) => (permit, client, route, connected),
+        let (_permit, flow) = match *{ opened } {
+            (permit, Opened::Bytes(client, route, connected)) => {
+                (permit, Either::Left((client, route, connected)))
+            }
+            (permit, Opened::ReadFlow(flow)) => (permit, Either::Right(flow)),
             (_permit, Opened::Requests(stream, version)) => {
                 let requests = Requests {
                     upstream: Arc::clone(upstream),
@@ -282,7 +297,16 @@ impl Gateway {
         });
 
         let end = tokio::select! {
-            end = flow::forward(upstream, client, limit, route, connected, &mut record, revoked) => end,
+            // The call moves `flow`, so that the task keeps no room for it.
+            end = match std::convert::identity(flow) {
+                Either::Left((client, route, connected)) => {
+                    flow::forward(upstream, client, limit, route, connected, &mut record, revoked).left_future()
+                }
+                Either::Right(flow) => {
+                    let revoked = revoked(flow.connected.attempt.clone());
+                    Box::pin(flow.serve(upstream, &id, address, &mut record, revoked)).right_future()
+                }
+            } => end,
             () = when_woken(process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
             Some(()) = OptionFuture::from(retirement.map(when_woken)) => Ok(End::Completed),
         };
@@ -292,7 +316,7 @@ impl Gateway {
         {
             self.refusing.lock().on_failure(&id, &error.detail, process.now());
         }
-        self.end(record, end, *target)
+        self.end(record, end, kept.0)
     }
 
     /// Detects whether the gateway balances the requests of `client`. If not, finds the route of its bytes.
@@ -332,7 +356,11 @@ impl Gateway {
             record.report_to(self.upstream.failover_of_flows(id));
         }
 
+        let counted = self.counted(&client, id, record.info.direction);
         let opened = match client {
+            Client::Tunnel(flow) if counted == Counted::Requests => {
+                remote_calls::open(&self.upstream, flow, route).await
+            }
             Client::Connection(stream) if is_silent => self.open_silent(stream, route, record).await,
             client => Ok(Opened::Bytes(client, route, None)),
         };
@@ -340,6 +368,31 @@ impl Gateway {
             record.judge(judged);
         }
         opened
+    }
+
+    /// What counts against the limit for the calls of other clusters.
+    fn counted(&self, client: &Client, id: &PortId, direction: Direction) -> Counted {
+        match (client, direction, self.upstream.process.snapshots.current()) {
+            (Client::Tunnel(flow), Direction::Inbound, Some(snapshot)) => {
+                remote_calls::counted(&snapshot, id, flow.header().payload)
+            }
+            _ => Counted::Nothing,
+        }
+    }
+
+    /// Counts a flow as a call of another cluster, if a cap applies to its connections.
+    fn admit_connection(
+        &self,
+        client: &Client,
+        id: &PortId,
+        direction: Direction,
+    ) -> Result<Option<RemoteCall>, FlowError> {
+        if self.counted(client, id, direction) != Counted::Connections {
+            return Ok(None);
+        }
+
+        (self.upstream.admit_remote_call(id))
+            .map_err(|full| FlowError::new(ErrorKind::Refused(Refusal::Full), full))
     }
 
     /// Connects a client that has sent nothing. Its server may speak first, or a pool may use it later.
@@ -399,14 +452,17 @@ impl Gateway {
         })
     }
 
-    /// Tells the opener of a flow when a new one to `target` would be refused, or go to another port. Its
-    /// snapshot may be older, and a sidecar keeps its flows for further requests.
+    /// Tells the opener of a flow when a new one to `target` would be refused, go to another port, or count otherwise against
+    /// a limit. Its snapshot may be older, and a sidecar keeps its flows for further requests.
     ///
     /// It returns only for UDP. Such a flow must end, or it would reach the next pod at that address.
-    async fn retire_when_outdated(&self, path: FlowPath, id: &PortId, target: Target) {
+    async fn retire_when_outdated(&self, path: FlowPath, payload: Payload, id: &PortId, target: Target) {
         let attempt = || {
             let snapshot = self.upstream.process.snapshots.current()?;
-            backends::of_pod(&snapshot, Side::Export, id, &target)
+            let attempt = backends::of_pod(&snapshot, Side::Export, id, &target)?;
+            let is_read = attempt.security() == Security::Plain
+                && remote_calls::counted(&snapshot, id, payload) == Counted::Requests;
+            Some((attempt, is_read))
         };
         let first = attempt();
 
@@ -525,6 +581,10 @@ fn new_route(client: &Client, caller: &FlowCaller, callee: Callee, attempts: Vec
         source: caller.source.clone(),
         pod: caller.pod.clone(),
         version: matches!(client, Client::Tunnel(flow) if flow.header().is_http1).then_some(Version::Http1),
+        payload: match client {
+            Client::Tunnel(flow) => flow.header().payload,
+            Client::Connection(_) | Client::Datagrams(_) => Payload::Bytes,
+        },
         client_hello: client.client_hello(),
         opener: match client {
             Client::Tunnel(flow) => Some(flow.path()),

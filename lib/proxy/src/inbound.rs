@@ -43,7 +43,7 @@ use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, Record}
 use crate::transport::opening::{Content, Origin};
 use crate::transport::reply::Incoming;
 use crate::upstream::port::Port;
-use crate::upstream::{Attempt, BackendConnection, Peer, Route, Upstream, backends};
+use crate::upstream::{Attempt, BackendConnection, Route, Upstream};
 
 /// Concurrent inbound connections of one application. Further connections are reset.
 const INBOUND_MAX: usize = 8_192;
@@ -91,11 +91,10 @@ impl Inbound {
     #[must_use]
     pub fn new(outbound: Arc<Outbound>, application: Application) -> Arc<Self> {
         let process = &outbound.upstream.process;
-        let none = backends::unlisted(process.cluster.clone(), [], &Default::default(), Peer::Anyone);
         let id = PortId::unknown(application.listen.port());
 
         Arc::new(Self {
-            port: Arc::new(Port::new(&id, &none, None, None, process.now())),
+            port: Arc::new(Port::without_policies(&id, process)),
             policy: PolicyCache::default(),
             connections: ConnectionLimit::new(INBOUND_MAX, INBOUND_MAX),
             unidentified: ConnectionLimit::new(UNIDENTIFIED_MAX, UNIDENTIFIED_PER_SOURCE),

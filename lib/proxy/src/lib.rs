@@ -12,6 +12,7 @@
 //! access                          asks access rules about a call
 //! telemetry                       one record for a flow or a request
 //! failover, moves                 moves calls between clusters by their results, and reports where they were served
+//! receivers                       limits the calls of other clusters
 //! transport                       TLS and multiplexing
 //! codec                           HTTP/1 and HTTP/2
 //! process                         clock, identity, snapshot, policies, and the signal that open calls must be checked
@@ -49,6 +50,7 @@ pub mod outbound;
 mod outdated_keys;
 mod policies;
 mod process;
+mod receivers;
 mod stream;
 pub mod telemetry;
 pub mod transport;
@@ -56,3 +58,4 @@ pub mod upstream;
 
 pub use callee::{Callee, PortId};
 pub use process::Process;
+pub use receivers::Receivers;

@@ -14,6 +14,9 @@ use tombolo_wire::local::AgentConnection;
 /// The pause after a report, and its time limit.
 const REPORT_EVERY: Duration = Duration::from_secs(3);
 
+/// One moved call is not notable. So the first report waits for more, and a drain that is rolled back at once still learns of them.
+const FIRST_REPORT_AFTER: Duration = Duration::from_millis(300);
+
 /// Open connections cause no event. So an idle process looks for them at this interval.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
@@ -75,7 +78,7 @@ impl Moves {
 
             if moves.is_empty() {
                 tokio::select! {
-                    () = self.has_calls.notified() => {}
+                    () = self.has_calls.notified() => sleep(FIRST_REPORT_AFTER).await,
                     () = sleep(LOOK_EVERY) => {}
                 }
             } else {
@@ -97,7 +100,9 @@ fn log_changes(before: &BTreeSet<Move>, moves: &BTreeMap<Move, MovedCalls>) -> B
             to,
             cause,
         } = moved;
-        if !before.contains(moved) {
+        if *cause == Cause::Refusal && !before.contains(moved) {
+            tracing::warn!(%service, cluster = %from, "a cluster refuses calls of other clusters at its limit");
+        } else if !before.contains(moved) {
             let from_success_percent = calls.recent.and_then(|recent| recent.from.percent());
             let to_success_percent = calls.recent.and_then(|recent| recent.to.percent());
             tracing::info!(%service, %from, %to, ?cause, from_success_percent, to_success_percent, "calls begin to leave a cluster");
@@ -112,14 +117,18 @@ fn log_changes(before: &BTreeSet<Move>, moves: &BTreeMap<Move, MovedCalls>) -> B
         cause,
     } in before.difference(&notable)
     {
-        tracing::info!(%service, %from, %to, ?cause, "calls no longer leave a cluster");
+        if *cause == Cause::Refusal {
+            tracing::info!(%service, cluster = %from, "a cluster no longer refuses calls of other clusters");
+        } else {
+            tracing::info!(%service, %from, %to, ?cause, "calls no longer leave a cluster");
+        }
     }
     notable
 }
 
 async fn send(agent: &AgentConnection, moves: &BTreeMap<Move, MovedCalls>) {
     let report = moves_report(moves.iter().filter(|(_, calls)| calls.new > 0).take(MOVES_MAX));
-    if report.moves.is_empty() && report.open_connections.is_empty() {
+    if report == Default::default() {
         return;
     }
 

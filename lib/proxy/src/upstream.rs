@@ -61,12 +61,14 @@ pub use self::refusal::RefusalProbe;
 use self::remote_connections::RemoteConnections;
 pub use self::route::{Attempt, EgressTarget, Peer};
 pub(crate) use self::route::{Fallback, NoRoute, Placement, Route};
+use crate::callee::PortId;
 use crate::changes::{ActiveDrill, Changes};
 use crate::generators::Generators;
 use crate::moves::Moves;
 use crate::outdated_keys::OutdatedKeys;
 use crate::policies::{Compiler, Workload};
 use crate::process::Process;
+use crate::receivers::{Full, Receivers, RemoteCall};
 use crate::telemetry::{Metrics, Telemetry};
 use crate::transport::mux::GROWTH_BUDGET;
 
@@ -108,6 +110,8 @@ pub struct Settings {
     pub metrics: Arc<dyn Metrics>,
     /// Who calls whom, the access log and traces.
     pub observer: Arc<Observer>,
+    /// The limits for the calls of other clusters.
+    pub receivers: Receivers,
 }
 
 /// The backends of one process.
@@ -121,6 +125,7 @@ pub struct Upstream {
     pub(crate) health: Health,
     ports: Ports,
     moves: Arc<Moves>,
+    receivers: Receivers,
     external: External,
     connector: Connector,
     dead_hosts: DeadHosts,
@@ -169,6 +174,7 @@ impl Upstream {
             probes: Probes::default(),
             dead_hosts: DeadHosts::default(),
             moves: Arc::default(),
+            receivers: settings.receivers,
             remote_connections: RemoteConnections::default(),
             local_first: settings.local_first,
         })
@@ -184,10 +190,17 @@ impl Upstream {
                     let mut moves = self.recent_moves();
                     let kept = self.kept_connections(&moves);
                     moves.extend(kept);
+                    moves.extend(self.receivers.report(self.process.now()));
                     moves
                 })
             );
         })
+    }
+
+    /// Opens a call of another cluster to the exported port `id`. None if that port has no limit.
+    pub(crate) fn admit_remote_call(&self, id: &PortId) -> Result<Option<RemoteCall>, Full> {
+        let admitted = self.receivers.admit(&self.process, id);
+        admitted.inspect_err(|_| self.moves.on_move())
     }
 
     /// Counts the real calls of `running`, and takes its service down. Call it when a drill or its failure

@@ -111,6 +111,7 @@ async fn main() -> Fallible<()> {
         source,
         client: "127.0.0.1:40000".parse()?,
         is_http1: false,
+        payload: Default::default(),
         client_hello: None,
         pod: Default::default(),
         cluster: None,

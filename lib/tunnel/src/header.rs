@@ -34,12 +34,44 @@ pub struct FlowHeader {
     pub client: SocketAddr,
     /// Whether a sidecar sends HTTP/1 requests.
     pub is_http1: bool,
+    /// What the opener knows about the payload.
+    pub payload: Payload,
     /// The exporting cluster, if the receiving gateway must forward the flow to it.
     pub cluster: Option<ClusterId>,
     /// The ClientHello with which a sidecar offers mTLS to the sidecar of the endpoint.
     pub client_hello: Option<Bytes>,
     /// The pod at the address of the client, if a gateway speaks for a client without a sidecar.
     pub pod: ClientPod,
+}
+
+/// What the opener of a TCP flow knows about its payload.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Payload {
+    /// The opener, or a gateway on the way, has a release that does not say.
+    #[default]
+    Unknown,
+    /// The opener does not read it.
+    Bytes,
+    /// The opener sends HTTP/1 requests, and understands their refusal.
+    Http1,
+    /// The same for HTTP/2.
+    Http2,
+}
+
+impl Payload {
+    fn to_wire(self) -> v1::flow_header::Payload {
+        match self {
+            Self::Unknown => v1::flow_header::Payload::Unspecified,
+            Self::Bytes => v1::flow_header::Payload::Bytes,
+            Self::Http1 => v1::flow_header::Payload::Http1,
+            Self::Http2 => v1::flow_header::Payload::Http2,
+        }
+    }
+
+    fn from_wire(wire: v1::flow_header::Payload) -> Self {
+        let mut known = [Self::Bytes, Self::Http1, Self::Http2].into_iter();
+        known.find(|one| one.to_wire() == wire).unwrap_or_default()
+    }
 }
 
 /// What a gateway knows about the pod at the address of its client.
@@ -154,6 +186,7 @@ impl FlowHeader {
             source: self.source.to_string(),
             client: self.client.to_string(),
             http1: self.is_http1,
+            payload: self.payload.to_wire() as i32,
             pod: self.pod.account().map(ToString::to_string).unwrap_or_default(),
             pod_pending: self.pod == ClientPod::Pending,
             client_hello: self.client_hello.clone().unwrap_or_default(),
@@ -220,6 +253,7 @@ impl FlowHeader {
             source,
             client,
             is_http1: wire.http1,
+            payload: Payload::from_wire(wire.payload()),
             client_hello: Some(wire.client_hello.clone()).filter(|hello| !hello.is_empty()),
             cluster,
         })
@@ -256,6 +290,7 @@ mod tests {
             source: SpiffeId::parse("spiffe://demo-abc/cluster/west/ns/shop/sa/cart").unwrap(),
             client: "127.0.0.1:40000".parse().unwrap(),
             is_http1: true,
+            payload: Payload::Http1,
             client_hello: Some(Bytes::from_static(b"hello")),
             pod: ClientPod::Unnamed,
             cluster: Some(ClusterId::parse("east").unwrap()),

@@ -24,11 +24,13 @@ pub enum Refusal {
     Overloaded,
     /// The header is invalid, or the peer may not use its source.
     Forged,
+    /// The service has as many connections of other clusters as its export allows.
+    Full,
 }
 
 impl Refusal {
     /// All reasons.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::NotExported,
         Self::NotGranted,
         Self::NoEndpoint,
@@ -36,6 +38,7 @@ impl Refusal {
         Self::Draining,
         Self::Overloaded,
         Self::Forged,
+        Self::Full,
     ];
 
     /// The name in metrics and logs.
@@ -49,6 +52,7 @@ impl Refusal {
             Self::Draining => "draining",
             Self::Overloaded => "overloaded",
             Self::Forged => "forged",
+            Self::Full => "full",
         }
     }
 
@@ -57,7 +61,7 @@ impl Refusal {
     #[must_use]
     pub fn may_move(self) -> bool {
         match self {
-            Self::NoEndpoint | Self::BackendRefused | Self::Draining | Self::Overloaded => true,
+            Self::NoEndpoint | Self::BackendRefused | Self::Draining | Self::Overloaded | Self::Full => true,
             // An old snapshot on either side can cause these too.
             Self::NotExported | Self::NotGranted => true,
             Self::Forged => false,
@@ -73,6 +77,7 @@ impl Refusal {
             Self::Draining => v1::Refusal::Draining,
             Self::Overloaded => v1::Refusal::Overloaded,
             Self::Forged => v1::Refusal::Forged,
+            Self::Full => v1::Refusal::Full,
         }
     }
 
@@ -88,6 +93,15 @@ impl fmt::Display for Refusal {
     }
 }
 
+/// What the other side does with the payload of a TCP flow. By default, it passes the bytes to the application.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Handling {
+    /// Whether the sidecar of the endpoint has got the header's ClientHello.
+    pub is_nested: bool,
+    /// Whether the gateway or a sidecar reads the requests. The application cannot forge a refusal then.
+    pub reads_requests: bool,
+}
+
 /// The reply to a flow's header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
@@ -95,8 +109,8 @@ pub enum Reply {
     Connected {
         /// UDP: the flow id in datagrams of both directions. 0 for TCP.
         datagram_flow: u64,
-        /// Whether the sidecar of the endpoint has got the header's ClientHello.
-        is_nested: bool,
+        /// What happens to the payload.
+        handling: Handling,
         /// The opener's first credit, in a tunnel with credit.
         window: u32,
     },
@@ -128,11 +142,12 @@ impl Reply {
         let reply = match self {
             Self::Connected {
                 datagram_flow,
-                is_nested,
+                handling,
                 window,
             } => v1::flow_reply::Reply::Connected(v1::FlowConnected {
                 datagram_flow: *datagram_flow,
-                nested: *is_nested,
+                nested: handling.is_nested,
+                reads_requests: handling.reads_requests,
                 window: *window,
             }),
             Self::Refused { refusal, detail } => v1::flow_reply::Reply::Refused(v1::FlowRefused {
@@ -151,7 +166,10 @@ impl Reply {
         match wire.reply? {
             v1::flow_reply::Reply::Connected(connected) => Some(Self::Connected {
                 datagram_flow: connected.datagram_flow,
-                is_nested: connected.nested,
+                handling: Handling {
+                    is_nested: connected.nested,
+                    reads_requests: connected.reads_requests,
+                },
                 window: connected.window,
             }),
             v1::flow_reply::Reply::Refused(refused) => {
@@ -179,7 +197,10 @@ mod tests {
         for reply in refusals.into_iter().chain([Reply::Connected {
             window: 16_384,
             datagram_flow: 9,
-            is_nested: true,
+            handling: Handling {
+                is_nested: true,
+                reads_requests: true,
+            },
         }]) {
             assert_eq!(Reply::from_wire(reply.to_wire()), Some(reply));
         }

@@ -1,6 +1,7 @@
 //! The share of the calls that are served in a failure, beside Envoy and HAProxy. Only these two are configured for failover.
 //!
-//! The three get the same calls at the same time, each with servers of its own. The pods of the primary stay ready.
+//! The three get the same calls at the same time, each with servers of its own. The pods of the primary stay ready. Where the standby
+//! has callers of its own, a run without failover takes the place of HAProxy.
 
 mod peers;
 
@@ -52,6 +53,10 @@ struct Case {
     failure: Failure,
     servers: Servers,
     pods: [usize; 2],
+    /// The part of its workers that the standby needs for its own callers. They call its pods directly.
+    standby_load: f64,
+    /// Whether the standby's export states a cap. Only its own callers count then.
+    has_cap: bool,
     lead: f64,
 }
 
@@ -61,10 +66,24 @@ const HANG: Case = Case {
     failure: Failure::Hang,
     servers: Servers::Unlimited,
     pods: [4, 4],
+    standby_load: 0.0,
+    has_cap: false,
     lead: MAY_TRAIL,
 };
 
-const CASES: [Case; 12] = [
+const OWN_CALLERS: Case = Case {
+    figure: "hang; standby three of eight, with own callers; all calls",
+    calls: Calls::Tail,
+    servers: Servers::DroppingQueue,
+    pods: [8, 3],
+    standby_load: 0.5,
+    ..HANG
+};
+
+/// Two thirds of the two workers that a pod has in these cases.
+const CAP: &str = "1.33";
+
+const CASES: [Case; 15] = [
     HANG,
     Case {
         figure: "hang; latencies with a tail",
@@ -129,6 +148,18 @@ const CASES: [Case; 12] = [
         lead: MUST_LEAD,
         ..HANG
     },
+    OWN_CALLERS,
+    Case {
+        figure: "the same; pods work on abandoned calls",
+        servers: Servers::WorkingQueue,
+        ..OWN_CALLERS
+    },
+    Case {
+        figure: "the same with a cap; the standby's own calls",
+        servers: Servers::WorkingQueue,
+        has_cap: true,
+        ..OWN_CALLERS
+    },
 ];
 
 /// Who balances the calls.
@@ -137,9 +168,12 @@ enum Program {
     Tombolo,
     Envoy,
     Haproxy,
+    /// Nothing: the calls stay in the primary.
+    None,
 }
 
-const PROGRAMS: [Program; 3] = [Program::Tombolo, Program::Envoy, Program::Haproxy];
+/// Each case has so many programs.
+const PROGRAMS: usize = 3;
 
 /// For each case, the goodput of each program in each round.
 type Figures = Vec<Vec<Vec<f64>>>;
@@ -150,16 +184,17 @@ struct Trial {
     scenario: Scenario,
     /// Its service in the primary and in the standby.
     services: [Service; 2],
+    has_cap: bool,
 }
 
 pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
     let figures: Figures = lab::run_child("failover-lab", bed, effort, TURNS * effort.turn)?;
 
     let rows = CASES.iter().zip(figures).map(|(case, rounds)| {
-        let [ours, envoy, haproxy] =
+        let [ours, envoy, third] =
             [0, 1, 2].map(|at| rounds.iter().map(|round| round[at]).collect::<Samples>());
         // The goal is no ratio, because both peers may serve nothing.
-        let least = envoy.median().max(haproxy.median()) + case.lead;
+        let least = envoy.median().max(third.median()) + case.lead;
 
         Row {
             peers: vec![
@@ -168,8 +203,11 @@ pub(crate) fn run(bed: &Bed, effort: &Effort) -> Result<Vec<Row>> {
                     samples: envoy,
                 },
                 Peer {
-                    name: "HAProxy",
-                    samples: haproxy,
+                    name: match case.programs()[2] {
+                        Program::None => "no failover",
+                        _ => "HAProxy",
+                    },
+                    samples: third,
                 },
             ],
             goal: Goal::no_less_than(least.max(0.0)),
@@ -187,7 +225,8 @@ pub(crate) async fn measure(mut lab: Lab, rounds: usize, time: Duration) -> Resu
     for round in 0..rounds as u64 {
         for cases in numbered.chunks(CASES_AT_ONCE) {
             let of_case = |&(number, case): &(usize, &Case)| {
-                PROGRAMS.map(|program| Trial::new(number, case, program, round, time))
+                case.programs()
+                    .map(|program| Trial::new(number, case, program, round, time))
             };
             let trials = Vec::from_iter(cases.iter().flat_map(of_case));
 
@@ -195,7 +234,7 @@ pub(crate) async fn measure(mut lab: Lab, rounds: usize, time: Duration) -> Resu
             let goodputs = try_join_all(trials.iter().map(|trial| trial.run(&lab))).await?;
             lab.stop().await?;
 
-            for ((number, _), of_programs) in cases.iter().zip(goodputs.chunks(PROGRAMS.len())) {
+            for ((number, _), of_programs) in cases.iter().zip(goodputs.chunks(PROGRAMS)) {
                 figures[*number].push(of_programs.to_vec());
             }
         }
@@ -231,7 +270,7 @@ async fn start(lab: &mut Lab, trials: &[Trial]) -> Result<()> {
 impl Trial {
     fn new(number: usize, case: &Case, program: Program, seed: u64, time: Duration) -> Self {
         let name = format!("{program:?}-{number}").to_lowercase();
-        let first_port = 10_000 + 100 * (PROGRAMS.len() * number + program as usize) as u16;
+        let first_port = 10_000 + 100 * (PROGRAMS * number + (program as usize).min(PROGRAMS - 1)) as u16;
         let port = |offset: usize| Port::new("http", first_port + offset as u16, Protocol::Http);
 
         let mut services = case.pods.map(|pods| Service::new(&name, port(0), pods));
@@ -240,11 +279,15 @@ impl Trial {
             services[1].pods = vec![STANDBY.address(1)];
             services[1].ports = (0..case.pods[1]).map(port).collect();
         }
+        if case.has_cap {
+            services[1].annotations = vec![("tombolo.io/remote-calls-per-pod", CAP)];
+        }
 
         Self {
             program,
             scenario: case.scenario(seed, time.as_secs_f64()),
             services,
+            has_cap: case.has_cap,
         }
     }
 
@@ -261,6 +304,8 @@ impl Trial {
 
         let (_peer, address) = match self.program {
             Program::Tombolo => (None, lab.address(PRIMARY, name, true).await?),
+            // All pods of a cluster have one queue.
+            Program::None => (None, backends.tiers[0][0]),
             Program::Envoy => (Some(peers::envoy(&lab.layout.root, PRIMARY, &backends)?), listen),
             Program::Haproxy => (
                 Some(peers::haproxy(&lab.layout.root, PRIMARY, &backends)?),
@@ -281,14 +326,29 @@ impl Trial {
         })
         .await?;
 
-        let load = Load::of(Vec::from_iter(calls::draw(scenario).iter().map(Request::from)));
-        let (made, (), ()) = tokio::join!(
-            caller.call(load),
+        let own_caller = Caller {
+            node: STANDBY,
+            address: backends.tiers[1][0],
+            kind: ClientKind::Pool,
+        };
+        let calls = calls::draw(scenario);
+        let load = |origin| {
+            Load::of(Vec::from_iter(
+                calls
+                    .iter()
+                    .filter(|call| call.origin == origin)
+                    .map(Request::from),
+            ))
+        };
+        let (made, own, (), ()) = tokio::join!(
+            caller.call(load(HOME)),
+            own_caller.call(load(1)),
             servers[0].follow(scenario, 0),
             servers[1].follow(scenario, 1)
         );
 
-        let mut counted = made?;
+        let mut counted = own?;
+        counted.extend(made?.into_iter().filter(|_| !self.has_cap));
         counted.retain(|call| call.request.at.as_secs_f64() >= scenario.times.settled_at);
         let served = counted
             .iter()
@@ -299,6 +359,15 @@ impl Trial {
 }
 
 impl Case {
+    fn programs(&self) -> [Program; PROGRAMS] {
+        let third = if self.standby_load > 0.0 {
+            Program::None
+        } else {
+            Program::Haproxy
+        };
+        [Program::Tombolo, Program::Envoy, third]
+    }
+
     /// The primary needs 70 % of its workers.
     fn scenario(&self, seed: u64, seconds: f64) -> Scenario {
         let mut scenario = Scenario {
@@ -308,7 +377,7 @@ impl Case {
             failure: self.failure,
             pods: self.pods.into(),
             rate: RATE,
-            standby_load: 0.0,
+            standby_load: self.standby_load,
             scale: 1.0,
             deadline: self.calls.deadline(),
             severity: 1.0,

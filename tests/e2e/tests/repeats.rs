@@ -4,6 +4,7 @@
 //! meet. Each request has a number, so the store can count how often it has processed it. The [`client`]s never repeat one.
 
 mod client;
+mod limit;
 mod store;
 
 use std::fs;
@@ -28,8 +29,8 @@ use crate::ONE_BROKER;
 const EXPORTERS: [(&str, u8); 2] = [("west", 12), ("north", 13)];
 const HOME: (&str, u8) = ("home", 11);
 
-/// The pods of `plain` are the store itself. Those of `meshed` are a sidecar in front of it.
-const SERVICES: [(&str, u8); 2] = [("plain", 1), ("meshed", 2)];
+/// The pods of `plain` are the store itself. Those of `meshed` are a sidecar in front of it. `db` does not declare its port as HTTP.
+const SERVICES: [(&str, u8); 3] = [("plain", 1), ("meshed", 2), ("db", 1)];
 const PODS: u8 = 2;
 const PORT: u16 = 9000;
 
@@ -47,6 +48,8 @@ enum Failure {
     ClosingServers,
     ServerRestart,
     GatewayRestart,
+    /// It refuses most calls at its limit.
+    Refusals,
 }
 
 struct Stage {
@@ -74,6 +77,7 @@ fn a_store_processes_no_write_twice_and_no_read_more_than_twice() {
         Failure::ClosingServers,
         Failure::ServerRestart,
         Failure::GatewayRestart,
+        Failure::Refusals,
     ];
     failures.shuffle(&mut rng);
 
@@ -95,6 +99,25 @@ fn a_store_processes_no_write_twice_and_no_read_more_than_twice() {
 
 impl Stage {
     fn start(rng: &mut StdRng) -> Self {
+        let mut stage = Self::without_clients();
+
+        for address in stage.addresses() {
+            for version in [Version::Http1, Version::Http1, Version::Http2] {
+                let client = Client::start(&stage.runtime, address, version, rng.random());
+                stage.clients.push(client);
+            }
+        }
+        stage
+    }
+
+    /// The ways from `home`: through two gateways, from a sidecar to a gateway, and between two sidecars.
+    fn addresses(&self) -> [SocketAddr; 3] {
+        let [plain, meshed] =
+            ["plain", "meshed"].map(|service| clusterset_ip(&self.clusterset, HOME.0, service));
+        [plain, at_sidecar(plain), at_sidecar(meshed)].map(|address| (address, PORT).into())
+    }
+
+    fn without_clients() -> Self {
         let clusterset = start_clusterset();
         let runtime = Runtime::new().expect("the runtime starts");
         let store = Arc::new(Store::default());
@@ -107,17 +130,8 @@ impl Stage {
             }
         }
 
-        let [plain, meshed] = SERVICES.map(|(service, _)| clusterset_ip(&clusterset, service));
-        let mut clients = Vec::new();
-        for address in [plain, at_sidecar(plain), at_sidecar(meshed)] {
-            for version in [Version::Http1, Version::Http1, Version::Http2] {
-                let address = SocketAddr::from((address, PORT));
-                clients.push(Client::start(&runtime, address, version, rng.random()));
-            }
-        }
-
         Self {
-            clients,
+            clients: Vec::new(),
             pods,
             store,
             runtime,
@@ -148,6 +162,18 @@ impl Stage {
                 }
             }
             Failure::GatewayRestart => drop(self.clusterset.kill(cluster, Some("gateway"), Duration::ZERO)),
+            Failure::Refusals => {
+                let before = self.refusals(cluster);
+                export_all(
+                    &self.clusterset,
+                    cluster,
+                    &json!({ "tombolo.io/remote-calls-per-pod": "0.1" }),
+                );
+                eventually(HANG_LIMIT, "the cluster refuses calls", || {
+                    self.refusals(cluster) >= before + 100
+                });
+                export_all(&self.clusterset, cluster, &json!({}));
+            }
         }
 
         eventually(HANG_LIMIT, "the link is up", || self.is_up(cluster));
@@ -162,13 +188,31 @@ impl Stage {
     }
 
     fn is_up(&self, cluster: &str) -> bool {
-        let page = self.clusterset.address(&format!("127.{}.0.2:7422", HOME.1));
+        let up = format!("tombolo_gateway_link_state{{cluster=\"{cluster}\",member=\"{cluster}\"}} 1\n");
+        self.metrics(&format!("127.{}.0.2:7422", HOME.1)).contains(&up)
+    }
+
+    /// The calls that the gateway and the sidecar of `cluster` have refused.
+    fn refusals(&self, cluster: &str) -> u64 {
+        let net = net_of(cluster);
+        let pages = [format!("127.{net}.0.2:7422"), format!("127.{net}.0.3:7442")];
+        let metrics = pages.map(|page| self.metrics(&page)).concat();
+
+        let lines = metrics
+            .lines()
+            .filter(|line| line.starts_with("tombolo_remote_calls_refused_total"));
+        lines
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+            .sum()
+    }
+
+    fn metrics(&self, page: &str) -> String {
+        let page = self.clusterset.address(page);
         let request = b"GET /metrics HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n";
         let metrics =
-            tombolo_test_support::tcp_bytes(page, request, HANG_LIMIT).expect("the gateway answers");
+            tombolo_test_support::tcp_bytes(page, request, HANG_LIMIT).expect("the process answers");
 
-        let up = format!("tombolo_gateway_link_state{{cluster=\"{cluster}\",member=\"{cluster}\"}} 1\n");
-        String::from_utf8_lossy(&metrics).contains(&up)
+        String::from_utf8_lossy(&metrics).into_owned()
     }
 
     /// Waits until each client has sent a new request, and a cluster that `is_wanted` has answered it. Returns these clusters.
@@ -214,14 +258,25 @@ fn start_clusterset() -> Clusterset {
     // Only now, because `up` starts sample backends for the endpoints that it finds.
     let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "shop" } });
     clusterset.apply(HOME.0, "shop", &namespace.to_string());
-    for (cluster, net) in EXPORTERS {
-        let items = SERVICES
-            .into_iter()
-            .flat_map(|(service, group)| export(service, net, group));
-        let list = json!({ "apiVersion": "v1", "kind": "List", "items": Vec::from_iter(items) });
-        clusterset.apply(cluster, "store", &list.to_string());
+    for (cluster, _) in EXPORTERS {
+        export_all(&clusterset, cluster, &json!({}));
     }
     clusterset
+}
+
+/// Exports all services of `cluster` with these `annotations`.
+fn export_all(clusterset: &Clusterset, cluster: &str, annotations: &Value) {
+    let items = SERVICES
+        .into_iter()
+        .flat_map(|(service, group)| export(service, net_of(cluster), group, annotations));
+    let list = json!({ "apiVersion": "v1", "kind": "List", "items": Vec::from_iter(items) });
+
+    clusterset.apply(cluster, "store", &list.to_string());
+}
+
+fn net_of(cluster: &str) -> u8 {
+    let exporter = EXPORTERS.into_iter().find(|(name, _)| *name == cluster);
+    exporter.expect("the cluster exports the store").1
 }
 
 fn configuration(cluster: &str, net: u8) -> String {
@@ -247,10 +302,11 @@ fn configuration(cluster: &str, net: u8) -> String {
 }
 
 /// The objects of `service`, whose pods are at 127.`net`.`group`.x.
-fn export(service: &str, net: u8, group: u8) -> [Value; 3] {
+fn export(service: &str, net: u8, group: u8, annotations: &Value) -> [Value; 3] {
+    let labels = json!({ "kubernetes.io/service-name": service });
     let metadata =
-        json!({ "name": service, "namespace": "shop", "labels": { "kubernetes.io/service-name": service } });
-    let ports = json!([{ "name": "http", "port": PORT }]);
+        json!({ "name": service, "namespace": "shop", "labels": labels, "annotations": annotations });
+    let ports = json!([{ "name": if service == "db" { "tcp" } else { "http" }, "port": PORT }]);
     let endpoints = (1..=PODS).map(|number| json!({ "addresses": [format!("127.{net}.{group}.{number}")] }));
     let spec = match service {
         "meshed" => json!({ "exportedAnnotations": { "tombolo.io/mtls": "required" } }),
@@ -267,11 +323,11 @@ fn export(service: &str, net: u8, group: u8) -> [Value; 3] {
     ]
 }
 
-/// The address of `service` in `home`, once it has both exporters. Only then does the gateway read its requests.
-fn clusterset_ip(clusterset: &Clusterset, service: &str) -> Ipv4Addr {
+/// The address of `service` in `cluster`, once it has both exporters. Only then does the gateway read its requests.
+fn clusterset_ip(clusterset: &Clusterset, cluster: &str, service: &str) -> Ipv4Addr {
     let address = |imports: &Value| {
         let is_it =
-            |item: &&Value| item["seen_from"] == HOME.0 && item["service"] == format!("shop/{service}");
+            |item: &&Value| item["seen_from"] == cluster && item["service"] == format!("shop/{service}");
         let import = imports["items"].as_array()?.iter().find(is_it)?;
         let has_both = import["clusters"].as_array()?.len() == EXPORTERS.len();
 

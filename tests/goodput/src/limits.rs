@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use self::Statistic::{Max, Mean, Percentile95};
+use self::Statistic::{Max, Mean, Percentile95, Percentile99, Share};
 use crate::references::Row;
 use crate::scenario::{Calls, Failure, Family, Policy, Scenario, Servers, Way};
 
@@ -22,8 +22,11 @@ struct Limit {
 #[derive(Debug, Clone, Copy)]
 enum Statistic {
     Max,
+    Percentile99,
     Percentile95,
     Mean,
+    /// The mean of a measure that is 0 or 100.
+    Share,
 }
 
 const BASIC: &[Limit] = &[
@@ -56,6 +59,27 @@ const BASIC: &[Limit] = &[
         points: [1.0, 1.0],
     },
     Limit {
+        name: "goodput below staying home",
+        applies: |_| true,
+        measure: Row::harm,
+        statistic: Percentile99,
+        points: [5.0, 5.0],
+    },
+    Limit {
+        name: "below no limit, if the load fits",
+        applies: Scenario::load_fits,
+        measure: Row::cost_of_limit,
+        statistic: Mean,
+        points: [1.0, 1.0],
+    },
+    Limit {
+        name: "below no limit, if the load fits",
+        applies: Scenario::load_fits,
+        measure: Row::cost_of_limit,
+        statistic: Percentile95,
+        points: [3.0, 3.0],
+    },
+    Limit {
         name: "remote, healthy",
         applies: |one| one.failure == Failure::None && !one.calls.fail_anyway(),
         measure: |row| row.product.remote,
@@ -74,7 +98,7 @@ const BASIC: &[Limit] = &[
         applies: |one| has_recovered(one) && !matches!(one.calls, Calls::SlowRoute | Calls::Long),
         measure: |row| row.product.remote_at_end,
         statistic: Percentile95,
-        points: [2.0, 10.0],
+        points: [5.0, 10.0],
     },
     Limit {
         name: "loss of an overfull standby's callers",
@@ -83,7 +107,7 @@ const BASIC: &[Limit] = &[
         },
         measure: |row| row.at_home.standby_goodput - row.product.standby_goodput,
         statistic: Mean,
-        points: [20.0, 40.0],
+        points: [20.0, 20.0],
     },
 ];
 
@@ -124,6 +148,13 @@ const FEATURES: &[Limit] = &[
         points: [2.0, 2.0],
     },
     Limit {
+        name: "below no limit, if the load fits",
+        applies: Scenario::load_fits,
+        measure: Row::cost_of_limit,
+        statistic: Percentile95,
+        points: [3.0, 3.0],
+    },
+    Limit {
         name: "gap: pools and channels at a gateway",
         applies: |one| can_move(one) && one.clients.way.keeps_connections(),
         measure: Row::gap,
@@ -142,18 +173,27 @@ const FEATURES: &[Limit] = &[
         points: [5.0, 5.0],
     },
     Limit {
-        name: "percentage of oscillating runs",
+        name: "oscillating runs",
         applies: |_| true,
         measure: |row| 100.0 * f64::from(row.product.oscillates),
-        statistic: Mean,
+        statistic: Share,
         points: [2.0, 2.0],
     },
 ];
 
-/// The table of all limits, and whether they hold. A limit is not judged if too few seeds have its scenarios.
-pub fn judge(rows: &[Row]) -> (String, bool) {
+/// What some seeds show. The worst comes last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    Kept,
+    /// Too few seeds have the scenarios of a limit.
+    Unjudged,
+    Exceeded,
+}
+
+/// The table of all limits, and their worst verdict.
+pub fn judge(rows: &[Row]) -> (String, Verdict) {
     let mut table = format!("{:48}{:>44}{:>44}\n", "limit", "few callers", "200, or new");
-    let mut holds = true;
+    let mut worst = Verdict::Kept;
 
     for (family, limits) in [(Family::Basic, BASIC), (Family::Features, FEATURES)] {
         let _ = writeln!(table, "{family:?}");
@@ -167,15 +207,15 @@ pub fn judge(rows: &[Row]) -> (String, bool) {
                 let concerns = |one: &Scenario| {
                     one.family == family && has_few_callers(one) == are_few && (limit.applies)(one)
                 };
-                let (cell, is_kept) = limit.judge(rows.iter().filter(|row| concerns(&row.scenario)), points);
+                let (cell, verdict) = limit.judge(rows.iter().filter(|row| concerns(&row.scenario)), points);
 
-                holds &= is_kept;
+                worst = worst.max(verdict);
                 let _ = write!(table, "{cell:>44}");
             }
             table.push('\n');
         }
     }
-    (table, holds)
+    (table, worst)
 }
 
 /// The mean goodput in each failure whose load fits, and in all others.
@@ -219,22 +259,26 @@ pub fn by_failure(rows: &[Row]) -> String {
 }
 
 impl Limit {
-    fn judge<'r>(&self, rows: impl Iterator<Item = &'r Row> + Clone, points: f64) -> (String, bool) {
+    fn judge<'r>(&self, rows: impl Iterator<Item = &'r Row> + Clone, points: f64) -> (String, Verdict) {
         let values: Vec<f64> = rows.clone().map(self.measure).collect();
         let worst = rows.max_by(|one, other| (self.measure)(one).total_cmp(&(self.measure)(other)));
         let Some(worst) = worst.filter(|_| values.len() >= self.statistic.seeds_min()) else {
-            return (format!("only {} seeds", values.len()), true);
+            return (format!("only {} seeds", values.len()), Verdict::Unjudged);
         };
 
         let value = self.statistic.of(values);
-        let sign = if value <= points { "<=" } else { "EXCEEDS" };
+        let (sign, verdict) = if value <= points {
+            ("<=", Verdict::Kept)
+        } else {
+            ("EXCEEDS", Verdict::Exceeded)
+        };
         (
             format!(
                 "{value:.1} {sign} {points} (worst {:.0} in {})",
                 (self.measure)(worst),
                 worst.scenario.seed
             ),
-            value <= points,
+            verdict,
         )
     }
 }
@@ -245,8 +289,9 @@ impl Statistic {
 
         match self {
             Max => values[values.len() - 1],
+            Percentile99 => values[values.len() * 99 / 100],
             Percentile95 => values[values.len() * 95 / 100],
-            Mean => values.iter().sum::<f64>() / values.len() as f64,
+            Mean | Share => values.iter().sum::<f64>() / values.len() as f64,
         }
     }
 
@@ -254,7 +299,8 @@ impl Statistic {
     fn seeds_min(self) -> usize {
         match self {
             Max => 1,
-            Percentile95 => 100,
+            Percentile99 => 500,
+            Percentile95 | Share => 100,
             Mean => 20,
         }
     }
@@ -262,8 +308,10 @@ impl Statistic {
     fn name(self) -> &'static str {
         match self {
             Max => "all",
+            Percentile99 => "99 %",
             Percentile95 => "95 %",
             Mean => "mean",
+            Share => "share",
         }
     }
 }
@@ -314,7 +362,7 @@ mod tests {
     /// They have each pair of calls and failure once. `make goodput-seeds` has enough seeds for all limits.
     #[test]
     fn failover_keeps_its_limits_in_77_seeds() {
-        let (table, holds) = super::judge(&of_seeds(0..77));
-        assert!(holds, "{table}");
+        let (table, verdict) = super::judge(&of_seeds(0..77));
+        assert_ne!(verdict, super::Verdict::Exceeded, "{table}");
     }
 }

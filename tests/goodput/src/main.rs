@@ -15,9 +15,9 @@ fn main() -> ExitCode {
     match words[..] {
         [first, count] if let (Ok(first), Ok(count)) = (first.parse::<u64>(), count.parse()) => {
             let rows = references::of_seeds(first..first.saturating_add(count));
-            let (table, holds) = limits::judge(&rows);
+            let (table, verdict) = limits::judge(&rows);
             println!("{}\n{table}", limits::by_failure(&rows));
-            ExitCode::from(u8::from(!holds))
+            ExitCode::from(u8::from(verdict != limits::Verdict::Kept))
         }
         ["trace", "basic", seed] if let Ok(seed) = seed.parse() => trace(&Scenario::of(Family::Basic, seed)),
         ["trace", "features", seed] if let Ok(seed) = seed.parse() => {

@@ -28,6 +28,7 @@ pub struct Scenario {
     pub servers: Servers,
     pub failure: Failure,
     pub clients: Clients,
+    pub receivers: Receivers,
     /// The pods of each cluster before the failure.
     pub pods: Vec<usize>,
     /// From [`HOME`] to each cluster.
@@ -118,6 +119,15 @@ impl Way {
     pub fn keeps_connections(self) -> bool {
         matches!(self, Self::KeptConnections | Self::Channel | Self::Database)
     }
+}
+
+/// What limits the calls of other clusters in each cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Receivers {
+    /// So many gateways do.
+    Gateways(usize),
+    /// The sidecar of each pod does.
+    Sidecars,
 }
 
 /// The TrafficPolicy of the service.

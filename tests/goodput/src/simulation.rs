@@ -1,6 +1,7 @@
 //! Runs the calls of a scenario on simulated time.
 
 mod proxy;
+mod receivers;
 mod view;
 
 use std::cmp::Reverse;
@@ -11,10 +12,11 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 
-use self::proxy::Proxy;
-use self::view::View;
+use self::proxy::{Proxy, Refusals};
+use self::receivers::{Limits, RemoteCall};
+use self::view::{IDS, View};
 use crate::calls::{Call, by_weight};
-use crate::pods::{Job, Pods};
+use crate::pods::{Answer, Job, Pods};
 use crate::scenario::{Family, HOME, Policy, RETRIES, Scenario, Way};
 use crate::score::EndedCall;
 
@@ -29,6 +31,8 @@ const ERROR_TIME: f64 = 0.002;
 pub enum Placement<'p> {
     /// Tombolo does.
     Product,
+    /// Tombolo does, but no cluster limits the calls of the others.
+    Unlimited,
     /// Each cluster gets its share from the first moment of the failure to its last. The pod is random, as with kube-proxy.
     Fixed(&'p [f64]),
 }
@@ -46,6 +50,7 @@ struct Simulation<'s> {
     start: Instant,
     rng: SmallRng,
     pods: Vec<Pods>,
+    limits: Vec<Limits>,
     /// What the agent of each cluster tells its proxies.
     views: Vec<View>,
     /// The proxies before the failure, and then those that replace them in a restart.
@@ -72,16 +77,31 @@ struct MadeCall<'s> {
     earlier: Vec<Pod>,
     /// The pods of the client's connection, if a pool keeps that.
     connection: Vec<Pod>,
+    last: Try,
+}
+
+#[derive(Clone, Copy)]
+struct Try {
     pod: Pod,
+    passage: Passage,
     result: CallResult,
 }
 
-/// What becomes of `calls`. A fixed placement ends when calls cease to count.
+/// What the limit of its cluster has done with a try.
+#[derive(Clone, Copy)]
+enum Passage {
+    Uncounted,
+    Admitted(RemoteCall),
+    /// No other cluster could take it either.
+    Refused,
+}
+
+/// What becomes of `calls`. A reference ends when calls cease to count.
 pub fn simulate(scenario: &Scenario, calls: &[Call], placement: Placement<'_>) -> Vec<EndedCall> {
     let mut simulation = Simulation::new(scenario, placement);
     let end = match placement {
         Placement::Product => f64::INFINITY,
-        Placement::Fixed(_) => scenario.scored_until(),
+        Placement::Unlimited | Placement::Fixed(_) => scenario.scored_until(),
     };
 
     let mut changes = scenario.changes().into_iter().peekable();
@@ -111,7 +131,7 @@ impl<'s> Simulation<'s> {
     fn new(scenario: &'s Scenario, placement: Placement<'s>) -> Self {
         let clusters = 0..scenario.pods.len();
         let callers = scenario.clients.callers + clusters.len() - 1;
-        let has_proxies = placement == Placement::Product;
+        let has_proxies = !matches!(placement, Placement::Fixed(_));
 
         Self {
             scenario,
@@ -119,6 +139,9 @@ impl<'s> Simulation<'s> {
             start: Instant::now(),
             rng: SmallRng::seed_from_u64(scenario.seed),
             pods: clusters.clone().map(|_| Pods::default()).collect(),
+            limits: (scenario.pods.iter())
+                .map(|pods| Limits::new(scenario.receivers, *pods))
+                .collect(),
             views: clusters
                 .filter(|_| has_proxies)
                 .map(|own| View::new(scenario, own))
@@ -136,6 +159,7 @@ impl<'s> Simulation<'s> {
     fn change_pods(&mut self, time: f64) {
         for (cluster, pods) in self.pods.iter_mut().enumerate() {
             pods.behaviour = self.scenario.behaviour(cluster, time);
+            self.limits[cluster].set_ready_pods(self.scenario.ready_pods(cluster, time).0);
         }
 
         for connection in self
@@ -156,15 +180,15 @@ impl<'s> Simulation<'s> {
         clients.waiting += 1;
 
         // In the basic scenarios, the callers of a standby stay there.
-        let has_proxy = self.placement == Placement::Product
-            && (call.origin == HOME || scenario.family == Family::Features);
+        let has_proxy =
+            !self.proxies.is_empty() && (call.origin == HOME || scenario.family == Family::Features);
         let mut connection = clients.idle_connections.pop().unwrap_or_default();
         let has_restarted = scenario.clients.restart && call.at >= scenario.times.fails_at;
         let proxy = has_proxy.then_some(call.caller + usize::from(has_restarted) * self.clients.len());
 
-        let pod = match (scenario.clients.way, connection.first()) {
-            (Way::Database, Some(pod)) => *pod,
-            _ => self.choose(call, proxy, &[], &connection, call.at),
+        let (pod, passage) = match (scenario.clients.way, connection.first()) {
+            (Way::Database, Some(pod)) => (*pod, Passage::Uncounted),
+            _ => self.place(call, proxy, &[], &connection, call.at),
         };
         if proxy.is_some() && scenario.clients.way.keeps_connections() {
             match connection.iter_mut().find(|kept| kept.cluster == pod.cluster) {
@@ -173,30 +197,53 @@ impl<'s> Simulation<'s> {
             }
         }
 
-        let result = self.send(self.made.len(), call, proxy, pod, call.at);
+        let last = self.send(self.made.len(), call, proxy, (pod, passage), call.at);
         self.made.push(MadeCall {
             call,
             proxy,
             earlier: Vec::new(),
             connection,
-            pod,
-            result,
+            last,
         });
     }
 
-    fn choose(&mut self, call: &Call, proxy: Option<usize>, tried: &[Pod], kept: &[Pod], time: f64) -> Pod {
-        if let Some(proxy) = proxy {
-            let view = &mut self.views[call.origin];
-            view.advance(self.scenario, time);
-            return self.proxies[proxy].choose(
-                view,
-                tried,
-                kept,
-                self.start + Duration::from_secs_f64(time),
-                &mut self.rng,
-            );
-        }
+    /// Finds a pod whose cluster takes the try. A refusal takes no time.
+    fn place(
+        &mut self,
+        call: &Call,
+        proxy: Option<usize>,
+        tried: &[Pod],
+        kept: &[Pod],
+        time: f64,
+    ) -> (Pod, Passage) {
+        let Some(proxy) = proxy else {
+            return (self.draw_pod(call, time), Passage::Uncounted);
+        };
+        let now = self.instant(time);
+        let view = &mut self.views[call.origin];
+        view.advance(self.scenario, time);
 
+        let is_limited = self.placement == Placement::Product && self.scenario.clients.way != Way::Database;
+        let mut refusals = Refusals::default();
+        let mut refused = None;
+
+        while let Some(pod) = self.proxies[proxy].choose(view, tried, kept, &mut refusals, now, &mut self.rng)
+        {
+            if !is_limited || pod.cluster == call.origin {
+                return (pod, Passage::Uncounted);
+            }
+            if let Some(call) = self.limits[pod.cluster].admit(pod.number, self.made.len(), now) {
+                return (pod, Passage::Admitted(call));
+            }
+
+            refusals.clusters.push(IDS[pod.cluster].clone());
+            refused = Some(pod);
+        }
+        (refused.expect("a pod is ready"), Passage::Refused)
+    }
+
+    /// The pod of a call without a proxy.
+    fn draw_pod(&mut self, call: &Call, time: f64) -> Pod {
         let mut cluster = match self.placement {
             Placement::Fixed(shares) if call.origin == HOME && self.scenario.is_failing(time) => {
                 by_weight(shares, self.rng.random())
@@ -213,13 +260,15 @@ impl<'s> Simulation<'s> {
     }
 
     /// Sends a try of the call with the number `index` at `time`, and returns how it will end.
-    fn send(&mut self, index: usize, call: &Call, proxy: Option<usize>, pod: Pod, time: f64) -> CallResult {
-        let round_trips = &self.scenario.round_trips;
-        let round_trip = if pod.cluster == call.origin {
-            0.0
-        } else {
-            round_trips[pod.cluster].max(round_trips[call.origin])
-        };
+    fn send(
+        &mut self,
+        index: usize,
+        call: &Call,
+        proxy: Option<usize>,
+        (pod, passage): (Pod, Passage),
+        time: f64,
+    ) -> Try {
+        let round_trip = self.round_trip(call, pod);
         let patience = call.patience - (time - call.at);
 
         let job = call.work.map(|work| Job {
@@ -228,7 +277,15 @@ impl<'s> Simulation<'s> {
             is_faulty: call.is_faulty,
             luck: call.luck,
         });
-        let answer = job.and_then(|job| self.pods[pod.cluster].answer(pod.number, time, job));
+        let is_refused = matches!(passage, Passage::Refused);
+        let answer = if is_refused {
+            Some(Answer {
+                at: time,
+                status: 503,
+            })
+        } else {
+            job.and_then(|job| self.pods[pod.cluster].answer(pod.number, time, job))
+        };
         let answer = answer.map(|answer| (answer.status, (answer.at - time).max(ERROR_TIME) + round_trip));
 
         let (end, wait) = match answer.filter(|(_, wait)| *wait <= patience) {
@@ -236,18 +293,31 @@ impl<'s> Simulation<'s> {
             None => (CallEnd::Abandoned, patience),
         };
 
-        if let Some(proxy) = proxy {
-            self.proxies[proxy].begin(pod);
+        let now = self.instant(time);
+        if let Some(proxy) = proxy.filter(|_| !is_refused) {
+            self.proxies[proxy].begin(pod, now);
         }
         // Without a proxy, a closed loop or a retry, nothing depends on the end.
         let clients = self.scenario.clients;
         if proxy.is_some() || clients.is_closed_loop || clients.policy == Policy::Retries {
             self.endings.push(Reverse(((time + wait).to_bits(), index)));
         }
-        CallResult {
-            end,
-            wait: Duration::try_from_secs_f64(wait).unwrap_or(Duration::MAX),
+
+        let wait = Duration::try_from_secs_f64(wait).unwrap_or(Duration::MAX);
+        let result = CallResult { end, wait };
+        Try { pod, passage, result }
+    }
+
+    fn round_trip(&self, call: &Call, pod: Pod) -> f64 {
+        let round_trips = &self.scenario.round_trips;
+        if pod.cluster == call.origin {
+            return 0.0;
         }
+        round_trips[pod.cluster].max(round_trips[call.origin])
+    }
+
+    fn instant(&self, time: f64) -> Instant {
+        self.start + Duration::from_secs_f64(time)
     }
 
     fn end_tries_until(&mut self, until: f64) {
@@ -261,30 +331,39 @@ impl<'s> Simulation<'s> {
 
     fn end_try(&mut self, index: usize, time: f64) {
         let MadeCall {
-            call,
-            proxy,
-            pod,
-            result,
-            ..
+            call, proxy, last, ..
         } = self.made[index];
-        if let Some(proxy) = proxy {
-            self.proxies[proxy].finish(pod, result, self.start + Duration::from_secs_f64(time));
+        let Try { pod, passage, result } = last;
+        let now = self.instant(time);
+        let is_refused = matches!(passage, Passage::Refused);
+
+        if let Some(proxy) = proxy.filter(|_| !is_refused) {
+            self.proxies[proxy].finish(pod, result, now);
+        }
+        if let Passage::Admitted(remote) = passage {
+            // A client's leaving reaches the receiver as late as its call did.
+            let way = if result.end == CallEnd::Abandoned {
+                0.0
+            } else {
+                self.round_trip(call, pod)
+            };
+            let wait = result.wait.saturating_sub(Duration::from_secs_f64(way));
+            self.limits[pod.cluster].finish(remote, CallResult { wait, ..result }, now);
         }
 
-        let may_retry = self.scenario.clients.policy == Policy::Retries && call.origin == HOME;
+        let may_retry = self.scenario.clients.policy == Policy::Retries && call.origin == HOME && !is_refused;
         if may_retry && result.end.is_failure() && self.made[index].earlier.len() < RETRIES as usize {
             let mut earlier = std::mem::take(&mut self.made[index].earlier);
             earlier.push(pod);
 
-            let pod = self.choose(call, proxy, &earlier, &[], time);
-            let result = self.send(index, call, proxy, pod, time);
+            let placed = self.place(call, proxy, &earlier, &[], time);
+            let last = self.send(index, call, proxy, placed, time);
             self.made[index] = MadeCall {
                 call,
                 proxy,
                 earlier,
                 connection: Vec::new(),
-                pod,
-                result,
+                last,
             };
             return;
         }
@@ -308,8 +387,8 @@ impl MadeCall<'_> {
         EndedCall {
             at: self.call.at,
             origin: self.call.origin,
-            cluster: self.pod.cluster,
-            is_served: self.result.end.is_success(),
+            cluster: self.last.pod.cluster,
+            is_served: self.last.result.end.is_success(),
         }
     }
 }

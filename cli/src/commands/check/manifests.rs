@@ -7,6 +7,8 @@ use std::time::SystemTime;
 use serde_json::Value;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::model::policy::ineffective_annotation;
+use tombolo_clusterset::model::priority::PRIORITY_ANNOTATION;
+use tombolo_clusterset::model::remote_calls::REMOTE_CALLS_ANNOTATION;
 use tombolo_clusterset::model::unserved::unserved;
 use tombolo_discovery::manifest::{Manifests, PolicyManifest, ServiceKind};
 use tombolo_discovery::shell::directory::read_once;
@@ -129,14 +131,17 @@ fn check_endpoints(folder: &Path, manifests: &Manifests, findings: &mut Findings
     }
 }
 
-/// Warns about annotations of exports that have no effect.
+/// Warns if an annotation that holds for one cluster is invalid, or stands among the exported ones.
 fn check_annotations(folder: &Path, manifests: &Manifests, findings: &mut Findings) {
     for (key, export) in &manifests.exports {
         for error in &export.invalid_annotations {
             let message = format!("ServiceExport {key}: {error}");
             findings.warning(described(folder), message, "until then, the default applies");
         }
-        if let Some((message, advice)) = ineffective_annotation(&export.annotations) {
+
+        let mut misplaced = export.annotations.clone();
+        misplaced.retain(|name, _| name == PRIORITY_ANNOTATION || name == REMOTE_CALLS_ANNOTATION);
+        if let Some((message, advice)) = ineffective_annotation(&misplaced) {
             findings.warning(
                 described(folder),
                 format!("ServiceExport {key}: {message}"),

@@ -10,6 +10,7 @@ use tombolo_clusterset::{ClusterId, shortened_list};
 use super::own_names::OwnNames;
 use super::{DrainTarget, routes};
 use crate::commands::counts::{Counts, evidence};
+use crate::commands::refusals;
 use crate::commands::remainder::Remainder;
 use crate::output::{Tone, format_exact, paint};
 
@@ -64,6 +65,8 @@ pub(super) struct DrainResult {
     pinned: Vec<String>,
     /// The calls to own names; null if no `--context` names the cluster.
     own_names: Option<OwnNames>,
+    /// The warnings about clusters that have refused calls at their limit.
+    refusals: Vec<String>,
     /// What still arrives; null unless the cluster accepts no calls.
     pub(super) remainder: Option<Remainder>,
     #[serde(skip)]
@@ -264,6 +267,7 @@ impl DrainResult {
         Self {
             doubt: last.and_then(doubt_about),
             own_names: watched.own_names.clone(),
+            refusals: watched.refusals.sentences(),
             unjudged,
             excepted: excepted.map(|export| export.key.to_string()).collect(),
             pinned: pinned.keys().map(ToString::to_string).collect(),
@@ -333,7 +337,12 @@ impl DrainResult {
                 .reason
                 .as_deref()
                 .unwrap_or("an operator ran `tombolo undrain`");
-            return format!("{}: {reason}\n{state}", paint(Tone::Bad, self.result));
+            let has_timeouts =
+                self.reason.is_some() && self.steps.last().is_some_and(|step| step.counts.has_timeouts());
+
+            let mut lines = vec![format!("{}: {reason}", paint(Tone::Bad, self.result)), state];
+            lines.extend(refusals::notes(&self.refusals, has_timeouts));
+            return lines.join("\n");
         }
 
         let is_clean = self.remainder.as_ref().is_none_or(Remainder::is_empty) && !self.has_own_callers();
@@ -344,6 +353,7 @@ impl DrainResult {
             lines.push(evidence(self.steps.iter().skip(1).map(|step| &step.counts)));
         }
         lines.extend(self.warnings().map(|warning| paint(Tone::Warn, &warning)));
+        lines.extend(refusals::notes(&self.refusals, false));
         lines.extend(self.remainder.as_ref().and_then(Remainder::blind_spots));
 
         if self.remainder.as_ref().is_some_and(Remainder::has_unserved) {

@@ -41,12 +41,7 @@ pub(super) fn html(result: &DrillResult) -> String {
             format!("<span>{}</span>", escape(&result.why))
         },
     );
-    for note in result
-        .names
-        .iter()
-        .flat_map(|names| &names.notes)
-        .flat_map(|note| note.lines())
-    {
+    for note in result.notes().iter().flat_map(|note| note.lines()) {
         let _ = writeln!(page, "<p class=\"sub\">{}</p>", escape(note));
     }
     if let Some(real) = &result.real_calls {

@@ -16,6 +16,7 @@ use super::plan;
 use super::real_calls::{self, RealCalls};
 use super::standby::{self, Standby};
 use crate::args::Target;
+use crate::commands::refusals::Refusals;
 use crate::commands::status::group_status;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, ProcessInfo, Request};
@@ -43,6 +44,7 @@ pub(super) struct Observations {
     /// None for `http-fault`.
     pub(super) real_calls: Option<RealCalls>,
     pub(super) standby: Vec<Standby>,
+    pub(super) refusals: Refusals,
     /// What the command has read about the names of the service.
     pub(super) names: Option<Names>,
 }
@@ -97,7 +99,9 @@ pub(super) async fn run(
         };
         tokio::try_join!(killing, watching, telling)
     };
+    let mut refusals = Refusals::default();
     let report = tokio::select! {
+        never = refusals.watch(connector) => match never {},
         report = report(connector, drill, started) => report?,
         Err(error) = meanwhile => return Err(error),
     };
@@ -107,12 +111,14 @@ pub(super) async fn run(
         None => DnsObservation::NotNeeded,
     };
     let real_calls = real_calls::gather(connector, view, drill).await;
+    refusals.ask(connector).await;
     Ok(Observations {
         report,
         killed,
         dns,
         real_calls,
         standby,
+        refusals,
         names: None,
     })
 }

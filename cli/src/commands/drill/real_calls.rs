@@ -40,7 +40,7 @@ pub(super) struct RealCallsResult {
     /// Those that ran when it began, or began in its first second. They do not fail a drill.
     transition: Counts,
     /// Those that began later, while it lasted.
-    failure: Counts,
+    pub(super) failure: Counts,
     /// Connections to the target that were reset. They do not fail a drill.
     resets: u64,
     /// Members whose counts are missing or incomplete.

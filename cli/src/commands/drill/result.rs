@@ -18,6 +18,7 @@ use super::observe::Observations;
 use super::plan;
 use super::real_calls::RealCallsResult;
 use super::standby::{self, Standby};
+use crate::commands::refusals;
 use crate::output::{Tone, paint};
 
 /// The result. JSON kind `drill`. Times are relative to the start of the traffic.
@@ -77,6 +78,8 @@ pub(super) struct DrillResult {
     pub(super) real_calls: Option<RealCallsResult>,
     /// The pods that Tombolo had to add in other clusters.
     pub(super) standby: Vec<Standby>,
+    /// The warnings about clusters that have refused calls at their limit.
+    refusals: Vec<String>,
     /// What the verdict covers.
     pub(super) names: Option<Names>,
 }
@@ -104,6 +107,7 @@ impl DrillResult {
             dns,
             real_calls,
             standby,
+            refusals,
             names,
         } = observations;
         let drill = match killed {
@@ -194,8 +198,22 @@ impl DrillResult {
             http_fault,
             real_calls: real_calls.as_ref().map(|real| real.result(&drill)),
             standby: standby.clone(),
+            refusals: refusals.sentences(),
             names: names.clone(),
         }
+    }
+
+    /// What follows the verdict in the text and the HTML report.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let has_timeouts = self.verdict == "failed"
+            && self
+                .real_calls
+                .as_ref()
+                .is_some_and(|real| real.failure.has_timeouts());
+        let mut notes = refusals::notes(&self.refusals, has_timeouts);
+
+        notes.extend(self.names.iter().flat_map(|names| names.notes.clone()));
+        notes
     }
 
     /// The result as text.
@@ -209,7 +227,7 @@ impl DrillResult {
             "" => paint(tone, self.verdict),
             why => format!("{}: {why}", paint(tone, self.verdict)),
         }];
-        lines.extend(self.names.iter().flat_map(|names| names.notes.clone()));
+        lines.extend(self.notes());
         let row = |(name, value): &(&str, String)| format!("  {name:24}{value}");
 
         if self.real_calls.is_some() {
@@ -402,6 +420,7 @@ pub(super) mod tests {
             dns: DnsObservation::NotNeeded,
             real_calls: None,
             standby: Vec::new(),
+            refusals: Default::default(),
             names: None,
         }
     }

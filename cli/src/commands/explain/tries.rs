@@ -59,6 +59,7 @@ pub(super) fn of(plan: &Plan, places: Vec<Place>) -> Vec<Try> {
     // The same state gives the same example.
     let mut rng = StdRng::seed_from_u64(0);
     let mut first = None;
+    let now = tombolo_daemon::seam::Seams::host().clock.now().into_std();
 
     let purposes = [
         (Purpose::First, "first"),
@@ -73,7 +74,7 @@ pub(super) fn of(plan: &Plan, places: Vec<Place>) -> Vec<Try> {
         };
         let (chosen, reason) = choose(
             &tiers,
-            Some(&failover),
+            Some((&failover, now)),
             &call,
             |_, some, _| some.first().cloned(),
             &mut rng,
@@ -94,6 +95,6 @@ fn reason_word(reason: Reason<'_>) -> &'static str {
     match reason {
         Reason::Plan | Reason::Connection => "plan",
         Reason::SameCluster => "same cluster",
-        Reason::MovedFrom(_) => "other cluster",
+        Reason::MovedFrom(_) | Reason::Refusal => "other cluster",
     }
 }

@@ -6,6 +6,7 @@
 //! - A repeat stays in the cluster of the try before, while that has a healthy endpoint. Otherwise a request that crashes its
 //!   pod would reach the standby.
 //! - The last retry of a policy leaves its cluster, if all earlier tries were there.
+//! - After a [refusal](super::receiver), a try goes to a cluster that has not refused it, and last to its planned one.
 //!
 //! Later tries avoid the endpoints of earlier ones. A client of a gateway *keeps* one pod in each cluster, and one of several
 //! equally near clusters, as a direct connection would.
@@ -18,6 +19,7 @@ mod tests;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use rand::Rng;
 
@@ -50,6 +52,10 @@ pub struct Call<'c, E> {
     pub purpose: Purpose,
     /// The endpoints of its earlier tries.
     pub tried: &'c [Arc<E>],
+    /// The clusters that have refused the present try.
+    pub refused: &'c [ClusterId],
+    /// The cluster that the plan had drawn for a refused try, if results have moved it.
+    pub moved_from: Option<&'c ClusterId>,
     /// Selects the endpoint for session affinity or a consistent hash. Results do not move such a call.
     pub key: Option<IpAddr>,
     /// Whether kube-proxy has sent the call to a gateway, because it is meant for another cluster.
@@ -69,6 +75,8 @@ pub enum Reason<'t> {
     Connection,
     /// A repeat stays in its cluster.
     SameCluster,
+    /// Another cluster has refused it.
+    Refusal,
     /// Results have moved it out of this cluster.
     MovedFrom(&'t ClusterId),
 }
@@ -78,6 +86,8 @@ impl<E> Default for Call<'_, E> {
         Self {
             purpose: Purpose::First,
             tried: &[],
+            refused: &[],
+            moved_from: None,
             key: None,
             leaves_cluster: false,
             kept: &[],
@@ -86,24 +96,27 @@ impl<E> Default for Call<'_, E> {
     }
 }
 
-/// The endpoint for the next try of `call`, and the reason. None if there is no endpoint.
+/// The endpoint for the next try of `call`, and the reason. None if there is no endpoint, or none after a refusal.
 ///
-/// `failover` is None if results must not move the call. `pick` is the service's algorithm: it gets the index of a tier and some
-/// of its endpoints, and returns one.
+/// `failover` comes with the present time, and is None if results must not move the call. `pick` is the service's algorithm: it gets
+/// the index of a tier and some of its endpoints, and returns one.
 pub fn choose<'t, E: Located + AsRef<Load>, R: Rng>(
     tiers: &'t [Tier<Arc<E>>],
-    failover: Option<&Failover>,
+    failover: Option<(&Failover, Instant)>,
     call: &Call<'t, E>,
     mut pick: impl FnMut(usize, &[Arc<E>], &mut R) -> Option<Arc<E>>,
     rng: &mut R,
 ) -> Option<(Arc<E>, Reason<'t>)> {
     let has_ready_pod = || tiers.iter().any(|tier| tier.rank < Rank::LastResort(0));
-    if let Some(unready) = call.unready.filter(|_| !has_ready_pod()) {
+    if let Some(unready) = call
+        .unready
+        .filter(|_| call.refused.is_empty() && !has_ready_pod())
+    {
         return Some((Arc::clone(unready), Reason::Connection));
     }
 
     let (first, reason) = choose_tier(tiers, failover.filter(|_| call.key.is_none()), call, rng)?;
-    let Some(last) = call.tried.last() else {
+    let Some(last) = call.tried.last().filter(|_| reason != Reason::Refusal) else {
         let drawn = pick(first, &tiers[first].candidates, rng)?;
         return Some(match kept_pod(tiers, first, &drawn, call) {
             Some(kept) if reason == Reason::Plan => (kept, Reason::Connection),
@@ -134,10 +147,16 @@ pub fn choose<'t, E: Located + AsRef<Load>, R: Rng>(
 /// The index of the tier that is asked first.
 fn choose_tier<'t, E: Located>(
     tiers: &'t [Tier<Arc<E>>],
-    failover: Option<&Failover>,
+    failover: Option<(&Failover, Instant)>,
     call: &Call<'t, E>,
     rng: &mut impl Rng,
 ) -> Option<(usize, Reason<'t>)> {
+    if let Some(first) = call.refused.first() {
+        let (failover, _) = failover.filter(|_| call.purpose != Purpose::Repeat)?;
+        let next = failover.choose_after_refusal(call.moved_from.unwrap_or(first), call.refused)?;
+        return Some((tier_in(tiers, next, rng)?, Reason::Refusal));
+    }
+
     let last = call.tried.last().map(cluster);
     let is_in_last = |one: &Arc<E>| Some(cluster(one)) == last;
 
@@ -149,7 +168,7 @@ fn choose_tier<'t, E: Located>(
 
     if call.purpose == Purpose::LastRetry
         && call.tried.iter().all(is_in_last)
-        && let Some((failover, last)) = failover.zip(last)
+        && let Some(((failover, _), last)) = failover.zip(last)
         && let Some(at) = (failover.choose_for_retry(last)).and_then(|other| tier_in(tiers, other, rng))
     {
         return Some((at, Reason::MovedFrom(last)));
@@ -158,7 +177,7 @@ fn choose_tier<'t, E: Located>(
     let drawn = first_tier(tiers, call.key, rng);
     let planned = kept_equal(tiers, tiers.get(drawn)?, call).unwrap_or(drawn);
     let from = cluster_of(&tiers[planned])?;
-    let moved = failover.and_then(|failover| tier_in(tiers, failover.choose(from, rng)?, rng));
+    let moved = failover.and_then(|(failover, now)| tier_in(tiers, failover.choose(from, now, rng)?, rng));
     let at = moved.unwrap_or(planned);
 
     if call.leaves_cluster

@@ -1,29 +1,31 @@
-//! Moves calls from a cluster to another one that serves clearly more of them, and back. It needs no clock.
+//! Moves calls from a cluster to another one that serves clearly more of them, and back.
 //!
-//! A cluster's *success rate* is the share of its last calls that got a status below 400. Its *window* is a limit of open calls, as in
-//! TCP. A *planned* cluster gets calls from the [plan](crate::balance::select), and a *standby* gets none.
+//! A *planned* cluster gets calls from the [plan](crate::balance::select), and a *standby* gets none. A cluster's *success rate* is
+//! the share of its last calls that got a status below 400. Its *window* is a limit of open calls, as in TCP.
 //!
-//! 1. A call goes to its planned cluster if it fits into the window there, else to another one where it fits, else it stays.
+//! 1. A call goes to its planned cluster if it fits into the window there, else to the best other one, else it stays.
 //! 2. A planned cluster has no window until its success rate is clearly below another's. Then failures shrink its window, and
-//!    answers open it again.
-//! 3. A standby's window starts at its proportion of pods, and grows with each answer. Only timeouts during a run of late calls
-//!    shrink it, because they show a queue.
-//! 4. While a planned cluster fails calls or has a window, up to 3 % of its calls probe a random pod of any cluster.
+//!    answers open it again. A standby has no window, because [it limits its calls itself](super::receiver).
+//! 3. While a planned cluster fails calls or has a window, up to 3 % of its calls probe a random pod of any cluster.
+//! 4. A cluster is *dead* from ten failures in a row until its next answer. Only probes move to it. If it is planned and worse, it
+//!    gets one probe at a time, and each failure pauses the probes.
 //!
 //! For example, `east` is planned and hangs while 20 calls are open. Its success rate falls to 80 % after seven timeouts, and
-//! `west` has 100 %. So `east` gets a window of its open calls, and each further timeout shrinks it. New calls go to `west`,
-//! whose window doubles with each round of answers. Probes show when `east` has recovered.
+//! `west` has 100 %. So `east` gets a window of its open calls, and each further timeout shrinks it. New calls go to `west`.
+//! Probes show when `east` has recovered.
 //!
-//! A *rejection* is a response with a status of 4xx. It is not a success, so calls do not move to a cluster that answers only 403.
-//! Rejections also move no calls away from a planned cluster. Otherwise a client that gets 429 could bypass the rate limit through
-//! another cluster. For example, `east` rejects 30 % of its calls, and `west` 10 %. The comparison then adds the difference of 20
-//! points to the success rate of `east`.
+//! A *rejection* is a response with a status of 4xx. It moves no calls away from a planned cluster. Otherwise a client that gets 429
+//! could bypass the rate limit through another cluster. Another cluster may reject as many calls as the planned one did, and further
+//! rejections count against it. For example, `east` has answered 90 % of its lookups with 404. Calls then move to a standby that
+//! does the same, but not to one that answers only 403 for a service without such lookups.
 //!
 //! The fraction of a window is a probability. At 0.1, a cluster without open calls gets one call in ten. So hundreds of callers
 //! can share one pod.
 
 #[cfg(test)]
 mod tests;
+
+use std::time::{Duration, Instant};
 
 use rand::Rng;
 
@@ -44,13 +46,7 @@ const CLEAR_STANDARD_ERRORS: f64 = 2.5;
 /// The largest share of probes. It is also the smallest window of a cluster that is as large as the planned ones.
 const PROBE_SHARE: f64 = 0.03;
 
-/// A call is late after so many times the usual latency.
-const LATE_FACTOR: f64 = 1.5;
-
-/// So many late calls in a row show a queue. A queue delays every call, and a slow route only some.
-const QUEUE_RUN: u32 = 5;
-
-/// A failure takes so much from a window. An answer adds 1, unless the cluster queues calls or is clearly worse than another.
+/// A failure takes so much from a window. An answer adds 1, unless the cluster is clearly worse than another.
 const CUT: f64 = 0.5;
 
 /// The window of such a cluster still grows slowly, while it fails at most about this share of the calls more than the best other one.
@@ -59,8 +55,18 @@ const TOLERATED_FAILURES: f64 = 0.1;
 /// A planned cluster loses its window when that is so many times the open calls of the caller.
 const HEADROOM: f64 = 3.0;
 
-/// The usual latency is a moving average over so many answers for each open call.
-const LATENCY_MEMORY: f64 = 1000.0;
+/// A cluster is dead after so many failures in a row.
+const DEAD_AFTER: u32 = 10;
+
+/// When a dead cluster answers, its past counts as so many calls. Otherwise a quiet caller would need minutes to see a recovery.
+const SAMPLES_AFTER_DEATH: f64 = 8.0;
+
+/// A failure in a dead cluster pauses the probes for so many times its wait. So a worker loses a tenth of its time to them.
+const PAUSE_FACTOR: u32 = 10;
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+
+/// The longest pause. It is also the longest wait for the result of a probe, which may have no deadline.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// What one caller knows about the clusters of one service port.
 ///
@@ -72,10 +78,6 @@ pub struct Failover {
     clusters: Vec<Cluster>,
     /// The open calls to clusters that have left the plan. They count again if their cluster returns.
     open_elsewhere: Vec<(ClusterId, u32)>,
-    /// The mean latency of answers while no planned cluster has a window, in seconds.
-    usual_latency: f64,
-    /// The answers behind that mean.
-    answers: f64,
 }
 
 #[derive(Debug)]
@@ -90,8 +92,11 @@ struct Cluster {
     rejection_rate: f64,
     /// The calls behind these rates, at most [`MEMORY`].
     samples: f64,
-    /// The late calls since the last prompt answer.
-    late_run: u32,
+    /// The share of rejections among its answers. Failures do not change it.
+    usual_rejections: f64,
+    failures_in_row: u32,
+    /// None unless it is dead and worse.
+    paused_until: Option<Instant>,
 }
 
 impl Failover {
@@ -127,35 +132,54 @@ impl Failover {
     }
 
     /// The cluster for a call that the plan has drawn for `planned`. None: the call stays there.
-    pub fn choose(&self, planned: &ClusterId, rng: &mut impl Rng) -> Option<&ClusterId> {
+    pub fn choose(&self, planned: &ClusterId, now: Instant, rng: &mut impl Rng) -> Option<&ClusterId> {
         let planned = &self.clusters[self.position(planned)?];
         let doubt = if planned.has_window() {
             1.0
         } else {
-            planned.failure_rate()
+            1.0 - planned.answer_rate()
         };
 
-        let chosen = if doubt > 0.0 && rng.random::<f64>() < PROBE_SHARE * doubt {
-            self.of_random_pod(planned, rng)
-        } else if planned.has_room(rng) {
-            None
+        let drawn = if doubt > 0.0 && rng.random::<f64>() < PROBE_SHARE * doubt {
+            Some(self.of_random_pod(planned, rng).unwrap_or(planned))
         } else {
-            best_of(self.alternatives(planned).filter(|other| other.has_room(rng)))
+            planned.has_room(rng).then_some(planned)
         };
-        chosen.map(|other| &other.place.cluster)
+
+        let chosen = drawn.filter(|one| !one.is_paused(now)).or_else(|| {
+            let open = self.alternatives(planned);
+            planned.best_of(open.filter(|other| !other.is_paused(now) && other.has_room(rng)))
+        })?;
+        (!std::ptr::eq(chosen, planned)).then_some(&chosen.place.cluster)
     }
 
     /// The cluster for the last retry of a call that has `failed` in its present one. None if all others are clearly worse.
     #[must_use]
     pub fn choose_for_retry(&self, failed: &ClusterId) -> Option<&ClusterId> {
         let failed = &self.clusters[self.position(failed)?];
-        best_of(self.alternatives(failed)).map(|other| &other.place.cluster)
+        let best = failed.best_of(self.alternatives(failed))?;
+
+        Some(&best.place.cluster)
     }
 
-    /// A call to `cluster` is open from now on.
-    pub fn begin(&mut self, cluster: &ClusterId) {
+    /// The cluster for a call of `planned` that the clusters in `refused` have not taken. `planned` itself comes last. None if all
+    /// that remain serve almost no call.
+    #[must_use]
+    pub fn choose_after_refusal(&self, planned: &ClusterId, refused: &[ClusterId]) -> Option<&ClusterId> {
+        let planned = &self.clusters[self.position(planned)?];
+        let remains =
+            |one: &&Cluster| !refused.contains(&one.place.cluster) && planned.rate_of(one) > CLEAR_GAP;
+        let best = planned.best_of(self.others(planned).chain([planned]).filter(remains))?;
+
+        Some(&best.place.cluster)
+    }
+
+    /// A call to `cluster` is open from `now` on.
+    pub fn begin(&mut self, cluster: &ClusterId, now: Instant) {
         if let Some(at) = self.position(cluster) {
-            self.clusters[at].open += 1;
+            let cluster = &mut self.clusters[at];
+            cluster.open += 1;
+            cluster.paused_until = cluster.paused_until.map(|_| now + PAUSE_MAX);
         } else if let Some((_, open)) = self.open_elsewhere.iter_mut().find(|(id, _)| id == cluster) {
             *open += 1;
         } else {
@@ -164,7 +188,7 @@ impl Failover {
     }
 
     /// Records the end of a call to `cluster`. Without a `result`, only the number of open calls changes.
-    pub fn finish(&mut self, cluster: &ClusterId, result: Option<CallResult>) {
+    pub fn finish(&mut self, cluster: &ClusterId, result: Option<CallResult>, now: Instant) {
         let Some(at) = self.position(cluster) else {
             return self.open_elsewhere.retain_mut(|(id, open)| {
                 *open -= u32::from(id == cluster);
@@ -173,34 +197,33 @@ impl Failover {
         };
 
         if let Some(result) = result {
-            self.learn(at, result);
+            self.learn(at, result, now);
         }
         self.clusters[at].open = self.clusters[at].open.saturating_sub(1);
     }
 
-    fn learn(&mut self, at: usize, result: CallResult) {
-        let place = &self.clusters[at].place;
-        let latency = result.wait.saturating_sub(place.round_trip).as_secs_f64();
-        let is_served = result.end.is_success() || (place.is_planned && result.end.is_rejection());
-        let all_open = f64::from(self.clusters.iter().map(|one| one.open).sum::<u32>().max(1));
-
-        // The usual latency stays fixed during a failover. Otherwise a lasting queue would raise it, and no call would look late.
-        // A new caller has no usual latency yet, so it learns from its first answers anyway.
-        if is_served && (self.answers < MEMORY || !self.is_failing_over()) {
-            self.answers += 1.0;
-            self.usual_latency +=
-                (latency - self.usual_latency) / self.answers.min(LATENCY_MEMORY * all_open);
+    fn learn(&mut self, at: usize, result: CallResult, now: Instant) {
+        self.clusters[at].count(result.end);
+        let own = &self.clusters[at];
+        if !own.place.is_planned {
+            return;
         }
 
-        let cluster = &mut self.clusters[at];
-        cluster.count(result.end, latency > LATE_FACTOR * self.usual_latency);
-        let has_queued = cluster.late_run >= QUEUE_RUN && latency > LATE_FACTOR * self.usual_latency;
+        let best = self
+            .others(own)
+            .map(|other| own.rate_of(other))
+            .fold(0.0, f64::max);
+        let is_worse = own.is_clearly_below(own.answer_rate(), best);
+        let all_open = self.clusters.iter().map(|one| one.open).sum::<u32>().max(1);
+        let own = &mut self.clusters[at];
 
-        if !cluster.place.is_planned {
-            cluster.adjust_as_standby(result.end, has_queued);
-        } else if cluster.has_window() || !is_served {
-            self.adjust_planned(at, is_served, has_queued, all_open);
-        } else {
+        if own.failures_in_row > 0 {
+            return own.on_failure(best, is_worse, result.wait, now);
+        }
+
+        own.on_answer(best, is_worse);
+        if own.window > HEADROOM * f64::from(all_open + 1) {
+            own.window = f64::INFINITY;
             self.forget_failures_of_standbys(at);
         }
     }
@@ -215,49 +238,22 @@ impl Failover {
 
         for other in &mut self.clusters {
             if !other.place.is_planned && other.success_rate < success_rate {
+                other.failures_in_row = 0;
                 other.success_rate += (success_rate - other.success_rate) / (2.0 * MEMORY);
                 other.rejection_rate += (rejection_rate - other.rejection_rate) / (2.0 * MEMORY);
             }
         }
     }
 
-    fn adjust_planned(&mut self, at: usize, is_served: bool, has_queued: bool, all_open: f64) {
-        let own = &self.clusters[at];
-        let best = self
-            .others(own)
-            .max_by(|one, other| one.success_rate.total_cmp(&other.success_rate));
-        let is_worse = best.is_some_and(|best| own.fails_clearly_more_than(best));
-        let best = best.map_or(0.0, |best| 1.0 - best.failure_rate());
-        let cluster = &mut self.clusters[at];
-
-        // Failures that happen everywhere must not close the window. If the best other cluster serves 70 %, a failure counts
-        // 0.7 and an answer 0.3. So the window stays as it is while this cluster serves 70 % too.
-        match (is_served, is_worse) {
-            (false, false) => {}
-            (false, true) => cluster.shrink(CUT * best),
-            // Idle streams may have filled the window. The call that has ended is still counted as open.
-            (true, false) if !has_queued => cluster.window = (cluster.window + 1.0).max(cluster.open.into()),
-            (true, _) => cluster.window += CUT * (1.0 - best + TOLERATED_FAILURES),
-        }
-
-        if is_served && cluster.window > HEADROOM * (all_open + 1.0) {
-            cluster.window = f64::INFINITY;
-            if !self.is_failing_over() {
-                self.clusters.iter_mut().for_each(Cluster::reset_window);
-            }
-        }
-    }
-
-    fn is_failing_over(&self) -> bool {
-        self.clusters
-            .iter()
-            .any(|one| one.place.is_planned && one.has_window())
-    }
-
-    /// None if the pod is in the cluster `planned`.
+    /// None if the pod is in the cluster `planned`. If that is dead, it gets at most half of the probes, so a small standby is found soon.
     fn of_random_pod<'f>(&'f self, planned: &'f Cluster, rng: &mut impl Rng) -> Option<&'f Cluster> {
         let other_pods: usize = self.others(planned).map(|other| other.place.pods).sum();
-        let pod = rng.random_range(0..other_pods + planned.place.pods);
+        let own_pods = if planned.is_dead() {
+            planned.place.pods.min(other_pods)
+        } else {
+            planned.place.pods
+        };
+        let pod = rng.random_range(0..(other_pods + own_pods).max(1));
 
         let mut passed = 0;
         self.others(planned).find(|other| {
@@ -269,8 +265,10 @@ impl Failover {
     /// The clusters that may take calls of `cluster`, and are not clearly worse. A cluster that serves almost no call is left out,
     /// because a move gains nothing, and a client may take its 404 for the truth.
     fn alternatives<'f>(&'f self, cluster: &'f Cluster) -> impl Iterator<Item = &'f Cluster> {
-        self.others(cluster)
-            .filter(|other| other.success_rate > CLEAR_GAP && !other.is_clearly_below(cluster.success_rate))
+        self.others(cluster).filter(|other| {
+            let rate = cluster.rate_of(other);
+            rate > CLEAR_GAP && !other.is_dead() && !other.is_clearly_below(rate, cluster.answer_rate())
+        })
     }
 
     /// The clusters that may take calls of `cluster`.
@@ -287,18 +285,18 @@ impl Failover {
 
 impl Cluster {
     fn new(place: Place, size: f64) -> Self {
-        let mut cluster = Self {
+        Self {
             place,
             size,
-            window: 0.0,
+            window: f64::INFINITY,
             open: 0,
             success_rate: 1.0,
             rejection_rate: 0.0,
             samples: ASSUMED_SUCCESSES,
-            late_run: 0,
-        };
-        cluster.reset_window();
-        cluster
+            usual_rejections: 0.0,
+            failures_in_row: 0,
+            paused_until: None,
+        }
     }
 
     /// Takes over what was known about the same cluster under an earlier plan.
@@ -307,28 +305,47 @@ impl Cluster {
         self.success_rate = old.success_rate;
         self.rejection_rate = old.rejection_rate;
         self.samples = old.samples;
-        self.late_run = old.late_run;
+        self.usual_rejections = old.usual_rejections;
+        self.failures_in_row = old.failures_in_row;
 
-        if self.place.is_planned == old.place.is_planned {
+        if self.place.is_planned {
             self.window = old.window;
+            self.paused_until = old.paused_until;
         }
     }
 
-    fn failure_rate(&self) -> f64 {
-        1.0 - self.success_rate - self.rejection_rate
+    fn answer_rate(&self) -> f64 {
+        self.success_rate + self.rejection_rate
     }
 
-    fn is_clearly_below(&self, success_rate: f64) -> bool {
-        is_clear_gap(self.success_rate, success_rate, self.samples)
+    /// The success rate of `other` for the calls of this cluster, with the rejections that are usual here.
+    fn rate_of(&self, other: &Self) -> f64 {
+        if std::ptr::eq(self, other) {
+            return self.answer_rate();
+        }
+
+        let accepted = self.usual_rejections * other.answer_rate();
+        other.success_rate + other.rejection_rate.min(accepted)
     }
 
-    fn fails_clearly_more_than(&self, other: &Self) -> bool {
-        let own_rejections = (self.rejection_rate - other.rejection_rate).max(0.0);
-        is_clear_gap(
-            self.success_rate + own_rejections,
-            other.success_rate,
-            self.samples,
-        )
+    /// The first of `clusters` for the calls of this one, unless a later one is clearly better.
+    fn best_of<'c>(&self, clusters: impl Iterator<Item = &'c Self>) -> Option<&'c Self> {
+        clusters.reduce(|best, next| {
+            if best.is_clearly_below(self.rate_of(best), self.rate_of(next)) {
+                next
+            } else {
+                best
+            }
+        })
+    }
+
+    /// Compares a rate of this cluster with another one. Few samples need a larger difference. Otherwise one failed call would move
+    /// the next calls of a new caller.
+    fn is_clearly_below(&self, own: f64, other: f64) -> bool {
+        let mean = f64::midpoint(own, other);
+        let standard_error = (mean * (1.0 - mean) / self.samples).sqrt();
+
+        other - own > CLEAR_GAP + CLEAR_STANDARD_ERRORS * standard_error
     }
 
     fn has_window(&self) -> bool {
@@ -339,64 +356,57 @@ impl Cluster {
         !self.has_window() || f64::from(self.open) + rng.random::<f64>() < self.window
     }
 
-    fn reset_window(&mut self) {
-        self.window = if self.place.is_planned {
-            f64::INFINITY
-        } else {
-            self.size
-        };
+    fn is_dead(&self) -> bool {
+        self.failures_in_row >= DEAD_AFTER
     }
 
-    fn count(&mut self, end: CallEnd, is_late: bool) {
+    fn is_paused(&self, now: Instant) -> bool {
+        self.paused_until.is_some_and(|until| now < until)
+    }
+
+    fn count(&mut self, end: CallEnd) {
+        let is_answer = end.is_success() || end.is_rejection();
+        if is_answer && self.is_dead() {
+            self.samples = self.samples.min(SAMPLES_AFTER_DEATH);
+        }
+
         self.samples = (self.samples + 1.0).min(MEMORY);
         self.success_rate += (f64::from(end.is_success()) - self.success_rate) / self.samples;
         self.rejection_rate += (f64::from(end.is_rejection()) - self.rejection_rate) / self.samples;
 
-        // A call that fails quickly leaves the run unchanged, because it may have failed before it reached the queue.
-        if is_late {
-            self.late_run = self.late_run.saturating_add(1);
-        } else if end.is_success() || end.is_rejection() {
-            self.late_run = 0;
-        }
-    }
-
-    /// Only a timeout in a queue shrinks the window of a standby. Other errors do not: its distance can make every quick call look
-    /// late, so errors would close the window although nothing queues.
-    fn adjust_as_standby(&mut self, end: CallEnd, has_queued: bool) {
-        // Below one call, each step is a part of the window.
-        let step = self.window.min(1.0);
-
-        if end.is_success() {
-            self.window += if has_queued {
-                step * CUT * TOLERATED_FAILURES
-            } else {
-                step
-            };
-        } else if end.is_timeout() && has_queued {
-            self.shrink(step * CUT);
-        }
-    }
-
-    /// The window first falls to the open calls. Otherwise a large window would need many failures before it limits anything.
-    fn shrink(&mut self, by: f64) {
-        self.window = (self.window.min(self.open.into()) - by).max(PROBE_SHARE * self.size);
-    }
-}
-
-/// Few `samples` need a larger difference. Otherwise one failed call would move the next calls of a new caller.
-fn is_clear_gap(lower: f64, higher: f64, samples: f64) -> bool {
-    let mean = f64::midpoint(lower, higher);
-    let standard_error = (mean * (1.0 - mean) / samples).sqrt();
-    higher - lower > CLEAR_GAP + CLEAR_STANDARD_ERRORS * standard_error
-}
-
-/// The first of `clusters`, unless a later one is clearly better.
-fn best_of<'c>(clusters: impl Iterator<Item = &'c Cluster>) -> Option<&'c Cluster> {
-    clusters.reduce(|best, next| {
-        if best.is_clearly_below(next.success_rate) {
-            next
+        if is_answer {
+            self.usual_rejections += (f64::from(end.is_rejection()) - self.usual_rejections) / MEMORY;
+            self.failures_in_row = 0;
         } else {
-            best
+            self.failures_in_row = self.failures_in_row.saturating_add(1);
         }
-    })
+    }
+
+    /// Failures that happen everywhere must not close the window. If the `best` other cluster serves 70 %, a failure counts 0.7 and
+    /// an answer 0.3. So the window stays as it is while this cluster serves 70 % too.
+    fn on_answer(&mut self, best: f64, is_worse: bool) {
+        self.paused_until = None;
+
+        if is_worse {
+            self.window += CUT * (1.0 - best + TOLERATED_FAILURES);
+        } else {
+            // Idle streams may have filled the window. The call that has ended is still counted as open.
+            self.window = (self.window + 1.0).max(self.open.into());
+        }
+    }
+
+    fn on_failure(&mut self, best: f64, is_worse: bool, wait: Duration, now: Instant) {
+        if !is_worse {
+            // Otherwise long polls that are given up everywhere would hardly reopen the window.
+            self.window += 1.0 - best;
+            self.paused_until = None;
+            return;
+        }
+
+        // The window first falls to the open calls. Otherwise a large window would need many failures before it limits anything.
+        self.window = (self.window.min(self.open.into()) - CUT * best).max(PROBE_SHARE * self.size);
+        if self.is_dead() {
+            self.paused_until = Some(now + wait.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
+        }
+    }
 }

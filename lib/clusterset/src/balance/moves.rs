@@ -12,6 +12,7 @@ const NOTABLE_PERCENT: u64 = 10;
 const NOTABLE_CALLS: u64 = 3;
 
 const FURTHER: &str = "further services are served in other clusters: ";
+const AT_LIMIT: &str = " at its limit";
 
 /// Calls that go elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +38,8 @@ pub enum Cause {
     Unreachable,
     /// Their connections were opened earlier, and stay there. New ones are served by the cluster of their callers again.
     OpenConnections,
+    /// The cluster `from` [refuses](crate::balance::receiver) them. `to` is the cluster that reports it, which can be the same.
+    Refusal,
 }
 
 /// The calls that have taken one [`Move`].
@@ -75,12 +78,20 @@ impl MovedCalls {
     #[must_use]
     pub fn are_notable(&self) -> bool {
         self.recent.is_none_or(|recent| {
-            recent.moved >= NOTABLE_CALLS && percent(recent.moved, recent.all) >= Some(NOTABLE_PERCENT)
+            // Refused calls have no result.
+            let all = recent.all.max(recent.moved);
+            recent.moved >= NOTABLE_CALLS && percent(recent.moved, all) >= Some(NOTABLE_PERCENT)
         })
     }
 }
 
 impl RecentCalls {
+    /// For [`Cause::Refusal`]: the share of the calls to the cluster that it has refused. None without calls.
+    #[must_use]
+    pub fn percent_refused(&self) -> Option<u64> {
+        percent(self.moved, self.moved.saturating_add(self.from.calls))
+    }
+
     /// The share of the calls that have ended in the cluster that gets them. None before any has ended.
     #[must_use]
     pub fn percent_at_receiver(&self) -> Option<u64> {
@@ -131,6 +142,26 @@ pub fn warning_start(service: &impl std::fmt::Display) -> String {
     format!("calls to {service} move to")
 }
 
+/// An agent's warning that the cluster `moved.from` refuses `percent` of some calls.
+#[must_use]
+pub fn refusal_warning(moved: &Move, percent: u64) -> String {
+    let Move {
+        service, from, to, ..
+    } = moved;
+
+    if from == to {
+        format!("{from} refuses {percent}% of other clusters' calls to {service}{AT_LIMIT}")
+    } else {
+        format!("{from} refuses {percent}% of {to}'s calls to {service}{AT_LIMIT}")
+    }
+}
+
+/// The service in an agent's `warning`, if that is about refused calls.
+#[must_use]
+pub fn refused_service(warning: &str) -> Option<&str> {
+    Some(warning.strip_suffix(AT_LIMIT)?.rsplit_once(' ')?.1)
+}
+
 /// An agent's warning about the moves for which it has no single warnings.
 #[must_use]
 pub fn further_warning<'s>(services: impl ExactSizeIterator<Item = &'s ServiceKey>) -> String {
@@ -139,11 +170,11 @@ pub fn further_warning<'s>(services: impl ExactSizeIterator<Item = &'s ServiceKe
     format!("calls to {count} {FURTHER}{}", names.join(", "))
 }
 
-/// Whether an agent's `warning` says that calls to `service` move.
+/// Whether an agent's `warning` says that calls to `service` move, or are refused.
 #[must_use]
 pub fn is_warning_about(warning: &str, service: &str) -> bool {
     match warning.split_once(FURTHER) {
         Some((_, names)) => names.split(", ").any(|name| name == service),
-        None => warning.starts_with(&warning_start(&service)),
+        None => warning.starts_with(&warning_start(&service)) || refused_service(warning) == Some(service),
     }
 }

@@ -1,7 +1,5 @@
 //! The clusters of a plan among which calls may [fail over](super::failover).
 
-use std::time::Duration;
-
 use rand::Rng;
 
 use crate::balance::select::{Located, Rank, Signals, Tier, nearest_first};
@@ -22,8 +20,6 @@ pub struct Place {
     pub is_planned: bool,
     /// Whether calls that were planned for another cluster may move here.
     pub takes_moved_calls: bool,
-    /// The round trip of its link. Zero for the caller's own cluster.
-    pub round_trip: Duration,
 }
 
 /// The clusters with healthy endpoints in `tiers`, in the order of preference. Empty if calls must follow the plan.
@@ -48,7 +44,6 @@ pub fn places<C: Located>(
             // the calls where they are.
             takes_moved_calls: imported.steering.step.is_none()
                 || imported.steering.accepted_percent == ALL_PERCENT,
-            round_trip: signals.link(cluster).rtt.unwrap_or_default(),
         };
 
         for (at, tier) in healthy(tiers) {

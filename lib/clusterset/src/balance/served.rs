@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::balance::moves::{Cause, RecentCalls, Successes};
-use crate::model::name::ClusterId;
+use crate::balance::moves::{Cause, Move, MovedCalls, RecentCalls, Successes};
+use crate::model::name::{ClusterId, ServiceKey};
 
 /// Recent calls are those of the present period and the one before it.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -49,8 +49,8 @@ impl ServedCalls {
         *self.unreported.entry(way).or_default() += 1;
     }
 
-    /// Each way that recent calls have taken, with those that are new since the last report.
-    pub fn report(&mut self, now: Instant) -> Vec<(Way, u64, RecentCalls)> {
+    /// Each way that recent calls to `service` have taken, with those that are new since the last report.
+    pub fn report(&mut self, service: &ServiceKey, now: Instant) -> Vec<(Move, MovedCalls)> {
         self.present(now);
         let mut ways: BTreeMap<Way, u64> = std::mem::take(&mut self.unreported);
         for way in self.periods.iter().flat_map(|period| period.moved.keys()) {
@@ -62,7 +62,19 @@ impl ServedCalls {
             self.periods
                 .iter()
                 .for_each(|period| recent += period.calls_of(&way));
-            (way, new, recent)
+
+            let (from, to, cause) = way;
+            let service = service.clone();
+            let recent = Some(recent);
+            (
+                Move {
+                    service,
+                    from,
+                    to,
+                    cause,
+                },
+                MovedCalls { new, recent },
+            )
         };
         ways.into_iter().map(with_recent).collect()
     }
@@ -99,7 +111,7 @@ impl Period {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::id;
+    use crate::fixtures::{id, key};
 
     #[test]
     fn a_move_is_new_once_and_recent_for_up_to_two_periods() {
@@ -118,8 +130,14 @@ mod tests {
             from: successes(0),
             to: successes(1),
         };
-        assert_eq!(served.report(start), [(way.clone(), 1, recent)]);
-        assert_eq!(served.report(start + PERIOD), [(way, 0, recent)]);
-        assert_eq!(served.report(start + 2 * PERIOD), []);
+        let mut report = |now| -> Vec<_> {
+            let moves = served.report(&key("shop/web"), now).into_iter();
+            moves
+                .map(|(one, calls)| ((one.from, one.to, one.cause), calls.new, calls.recent))
+                .collect()
+        };
+        assert_eq!(report(start), [(way.clone(), 1, Some(recent))]);
+        assert_eq!(report(start + PERIOD), [(way, 0, Some(recent))]);
+        assert_eq!(report(start + 2 * PERIOD), []);
     }
 }

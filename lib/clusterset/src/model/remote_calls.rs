@@ -11,6 +11,9 @@ pub const REMOTE_CALLS_ANNOTATION: &str = "tombolo.io/remote-calls-per-pod";
 /// The value that turns the limit off.
 const UNLIMITED: &str = "unlimited";
 
+/// The name of the default. The annotation does not take it.
+pub const ADAPTIVE: &str = "adaptive";
+
 /// The smallest cap above zero, and the largest. A pod's sidecar accepts fewer connections than that.
 const CAP_MIN: f64 = 0.001;
 const CAP_MAX: f64 = 100_000.0;
@@ -46,12 +49,6 @@ impl RemoteCalls {
             Self::Adaptive | Self::Unlimited => None,
         }
     }
-
-    /// The value of the annotation. None for the default, which has no annotation.
-    #[must_use]
-    pub fn annotation(self) -> Option<String> {
-        (self != Self::Adaptive).then(|| self.to_string())
-    }
 }
 
 impl fmt::Display for RemoteCalls {
@@ -59,7 +56,7 @@ impl fmt::Display for RemoteCalls {
         match self.cap_per_pod() {
             Some(cap) => cap.fmt(f),
             None if *self == Self::Unlimited => f.pad(UNLIMITED),
-            None => f.pad("adaptive"),
+            None => f.pad(ADAPTIVE),
         }
     }
 }
@@ -105,11 +102,7 @@ mod tests {
 
         for (text, expected) in table {
             let parsed = text.parse::<RemoteCalls>().ok();
-            assert_eq!(
-                parsed.and_then(RemoteCalls::annotation).as_deref(),
-                expected,
-                "{text}"
-            );
+            assert_eq!(parsed.map(|one| one.to_string()).as_deref(), expected, "{text}");
         }
     }
 }

@@ -104,6 +104,7 @@ function showLinks({ clusters, links, has_matrix }) {
 }
 
 function showRisks(risks) {
+  show("refusals", (risks.refusals ?? []).map((text) => element("li", {}, `${text}. Add pods there.`)));
   if (risks.unavailable) return show("risks", note(risks.unavailable));
   if (!risks.rows.length) return show("risks", note("The services above have another place with enough pods."));
   const rows = risks.rows.map(({ cluster, service, risk, why }) => element("tr", {}, cell(cluster), cell(service), cell(mark("degraded", risk), "whole"), cell(why, "whole")));

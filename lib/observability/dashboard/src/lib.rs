@@ -47,6 +47,11 @@ pub trait Clusterset: Send + Sync + Debug {
     /// What the loss of each cluster would mean, by cluster. The error is a sentence for the user.
     fn risks(&self) -> BoxFuture<'_, Result<Vec<RiskItem>, String>>;
 
+    /// The warnings about clusters that refuse calls at their limit. None are known without the brokers.
+    fn refusals(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
     /// Rates are averages over this time. It must be longer than the interval at which sidecars report.
     fn window(&self) -> Duration;
 

@@ -61,6 +61,7 @@ struct Shared {
 struct KnownRisks {
     at: Instant,
     items: Result<Vec<RiskItem>, String>,
+    refusals: Vec<String>,
 }
 
 /// What the processes have reported.
@@ -219,14 +220,17 @@ impl Shared {
             Some(known) => known,
             None => KnownRisks {
                 items: self.clusterset.risks().await,
+                refusals: self.clusterset.refusals().await,
                 at: Instant::now(),
             },
         };
 
-        let answer = match &last.insert(known).items {
+        let known = last.insert(known);
+        let mut answer = match &known.items {
             Ok(items) => risks::rows(items, &wanted.filter),
             Err(reason) => json!({ "unavailable": reason }),
         };
+        answer["refusals"] = json!(known.refusals);
         Json(answer).into_response()
     }
 

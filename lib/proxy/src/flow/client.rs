@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_daemon::seam::net::Stream;
-use tombolo_tunnel::{Flow, IncomingFlow};
+use tombolo_tunnel::{Flow, Handling, IncomingFlow};
 
 use super::datagrams::Datagrams;
 use crate::telemetry::{ErrorKind, FlowError};
@@ -61,8 +61,8 @@ impl Client {
         }
     }
 
-    /// Reports that a backend is connected, and whether it has got the ClientHello.
-    pub(super) async fn accept(self, is_nested: bool) -> Result<Channel, FlowError> {
+    /// Reports that a backend is connected, and what it does with the payload.
+    pub(super) async fn accept(self, handling: Handling) -> Result<Channel, FlowError> {
         let accepted = match self {
             Self::Connection(stream) => Ok(Channel::Connection(stream)),
             Self::Datagrams(datagrams) => Ok(Channel::Datagrams(datagrams)),
@@ -71,7 +71,7 @@ impl Client {
                 accepted.map(|flow| Channel::Datagrams(Datagrams::Tunnel(Box::new(flow))))
             }
             Self::Tunnel(flow) => flow
-                .accept_nested(is_nested)
+                .accept_with(handling)
                 .await
                 .map(|flow| Channel::Flow(Box::new(flow))),
         };

@@ -73,6 +73,17 @@ pub(crate) fn error(request: &RequestHead, status: u16, reason: &str) -> LocalRe
     }
 }
 
+/// An error whose reason is only in its head.
+pub(crate) fn error_without_body(request: &RequestHead, status: u16, reason: &str) -> LocalResponse {
+    if request.is_grpc() {
+        return error(request, status, reason);
+    }
+
+    let mut answer = plain(status, Bytes::new());
+    answer.head.headers.set(REASON_HEADER, reason);
+    answer
+}
+
 fn error_of(request: &RequestHead, status: u16, reason: &str) -> LocalResponse {
     if request.is_grpc() {
         let code = match status {

@@ -48,6 +48,9 @@ pub(crate) struct Session {
 pub(crate) struct Downstream {
     pub(crate) owner: Owner,
     pub(crate) role: Role,
+    /// The client of a gateway learns its first server's limit of streams. So it waits or opens another connection, as it would
+    /// without a gateway.
+    pub(crate) streams_max: AtomicU32,
     dials: KeyedSemaphore<Attempt>,
     /// Dials that have ended, with or without a connection.
     dialled: AtomicU32,
@@ -68,6 +71,8 @@ pub(crate) enum Role {
     Outbound,
     /// The sidecar of the server. The connections to this application belong to the client alone, and end with its own.
     Inbound(Arc<Endpoint>),
+    /// The gateway of a server without a sidecar. It treats this pod as [`Self::Inbound`] treats its application.
+    Receiver(Arc<Endpoint>),
     /// The gateway of a client without a sidecar.
     Gateway(Box<GatewayClient>),
     /// The edge. The client can be anyone, so it gets less time and memory.
@@ -90,8 +95,6 @@ pub(crate) struct Public {
 pub(crate) struct GatewayClient {
     pub(crate) dialler: Arc<dyn Dialler>,
     pub(crate) pools: PrivatePools,
-    /// The client learns its first server's limit of streams. So it waits or opens another connection, as it would without a gateway.
-    pub(crate) streams_max: AtomicU32,
     /// Each HTTP/2 connection refers to it. When the last one loses its server, the client gets GOAWAY. A gRPC
     /// channel then waits for a server, as it does without a gateway.
     connections: Arc<()>,
@@ -117,7 +120,6 @@ impl GatewayClient {
         Box::new(Self {
             dialler,
             pools: PrivatePools::default(),
-            streams_max: AtomicU32::new(STREAMS_MAX),
             connections: Arc::default(),
         })
     }
@@ -128,6 +130,7 @@ impl Downstream {
         Arc::new(Self {
             owner: Owner::default(),
             role,
+            streams_max: AtomicU32::new(STREAMS_MAX),
             dials: KeyedSemaphore::new(1),
             dialled: AtomicU32::new(0),
             going_away: Arc::default(),
@@ -147,7 +150,7 @@ impl Downstream {
     }
 
     pub(crate) fn is_inbound(&self) -> bool {
-        matches!(self.role, Role::Inbound(_))
+        matches!(self.role, Role::Inbound(_) | Role::Receiver(_))
     }
 
     /// Calls `work` with the pool in which this client keeps its connections to `endpoint`.
@@ -162,7 +165,7 @@ impl Downstream {
     pub(crate) fn backend_options(&self) -> Http2Options {
         let (follows_server, siblings) = match &self.role {
             Role::Gateway(gateway) => (true, Some(Arc::clone(&gateway.connections))),
-            Role::Inbound(_) => (true, None),
+            Role::Inbound(_) | Role::Receiver(_) => (true, None),
             Role::Outbound | Role::Edge(_) => (false, None),
         };
 
@@ -174,10 +177,10 @@ impl Downstream {
         }
     }
 
-    /// The first flow control window of each HTTP/2 request and response.
+    /// The first flow control window of each HTTP/2 response, and of the requests of a near client.
     pub(crate) fn window(&self) -> u32 {
         match self.role {
-            Role::Gateway(_) => GATEWAY_WINDOW_OF_STREAM,
+            Role::Gateway(_) | Role::Receiver(_) => GATEWAY_WINDOW_OF_STREAM,
             _ => WINDOW_OF_STREAM,
         }
     }

@@ -21,17 +21,18 @@ use futures_util::FutureExt;
 use tombolo_observability::call::Cause;
 
 use self::attempt::Try;
-use self::failure::{Event, Failure, TryError, UNPROCESSED_HEADER};
+use self::failure::{Event, FULL, Failure, LOST_HEADER, TryError, UNPROCESSED_HEADER};
 use self::retries::{Retries, Tries};
 use super::answer::{self, LocalResponse};
 use super::boxed;
-use super::downstream::{Role, Session};
-use super::replay::{ReadCount, Replay};
+use super::downstream::{PinnedConnection, Role, Session};
+use super::replay::{KEPT_MAX, ReadCount, Replay};
 use super::reply::Reply;
 use super::target::{Target, limit};
 use crate::codec::body::Body;
-use crate::codec::message::RequestHead;
+use crate::codec::message::{Frame, RequestHead};
 use crate::codec::{Version, translate};
+use crate::receivers::Full;
 use crate::telemetry::Record;
 use crate::upstream::Placement;
 use crate::upstream::connection::{Connection, Http1};
@@ -138,6 +139,28 @@ impl Exchange<'_> {
         Err(io::Error::other(reason))
     }
 
+    /// Refuses the request of another cluster, before the application gets a byte.
+    ///
+    /// An overloaded pod must not get a new connection for each refusal. So the response has no body, and a short body of the request
+    /// is dropped if it has arrived. The caller then keeps its connection.
+    pub(crate) async fn refuse_at_limit(
+        &mut self,
+        full: &Full,
+        record: &mut Record<'_>,
+    ) -> io::Result<NextStep> {
+        let mut dropped = 0;
+        while dropped <= KEPT_MAX
+            && let Some(frame) = self.body.next().now_or_never()
+            && let Some(Frame::Data(data)) = frame?
+        {
+            dropped += data.len().max(1);
+        }
+
+        let mut answer = answer::error_without_body(&self.head, 503, &full.to_string());
+        answer.head.headers.set(UNPROCESSED_HEADER, FULL);
+        self.answer(answer.because(Cause::Overloaded), record).await
+    }
+
     /// Resolves when the client has reset its connection or cancelled its request.
     pub(crate) async fn gone(&mut self) -> io::Error {
         gone(&mut self.body, &mut self.reply).await
@@ -195,6 +218,11 @@ impl Exchange<'_> {
             (event, _) => {
                 if event == Some(Event::Refusal) {
                     answer.head.headers.set(UNPROCESSED_HEADER, "1");
+                }
+                if matches!(event, Some(Event::Close | Event::IdleClose))
+                    && matches!(session.downstream.role, Role::Receiver(_))
+                {
+                    answer.head.headers.set(LOST_HEADER, "1");
                 }
                 return self.answer(answer, record).await;
             }
@@ -297,21 +325,28 @@ impl Exchange<'_> {
     }
 }
 
-/// Opens an HTTP/2 connection for the first requests of a gateway's client, and learns the server's limit of streams. An error has
-/// the reason.
+/// Opens the connection for the first requests of a gateway's client, and learns the server's limit of streams. An error has the
+/// reason.
 pub(crate) async fn connect_ahead(
     session: &Session,
     target: &Target,
     head: &RequestHead,
 ) -> Result<(), String> {
+    let downstream = &session.downstream;
     let found = connection::find(session, target, head, &mut Tries::default()).await;
     let lease = found.map_err(|failure| failure.reason)?;
 
-    if let (Role::Gateway(gateway), Connection::Http2(connection)) =
-        (&session.downstream.role, lease.connection)
-        && let Ok(Some(limit)) = tokio::time::timeout(SETTINGS_WITHIN, connection.streams_max()).await
-    {
-        gateway.streams_max.fetch_min(limit as u32, Ordering::Relaxed);
+    match lease.connection {
+        Connection::Http1(connection) => downstream.pin(PinnedConnection {
+            endpoint: lease.endpoint,
+            connection,
+            ends_client: true,
+        }),
+        Connection::Http2(connection) => {
+            if let Ok(Some(limit)) = tokio::time::timeout(SETTINGS_WITHIN, connection.streams_max()).await {
+                downstream.streams_max.fetch_min(limit as u32, Ordering::Relaxed);
+            }
+        }
     }
     Ok(())
 }

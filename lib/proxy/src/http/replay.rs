@@ -11,7 +11,7 @@ use crate::codec::body::{Body, CopyError, Sink, copy};
 use crate::codec::message::{Frame, Headers};
 
 /// Longest body that can be sent again, bytes. Linkerd has the same limit. A longer one is sent once.
-const KEPT_MAX: usize = 64 * 1024;
+pub(super) const KEPT_MAX: usize = 64 * 1024;
 
 /// With `must_move`, a body fails if no byte of it passes within this time.
 const STALL_MAX: Duration = Duration::from_secs(60);

@@ -246,10 +246,12 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     let session = handler.session();
     let gathered = Gathered::new(stream);
     let window = session.downstream.window();
+    let streams_max = session.downstream.streams_max.load(Ordering::Relaxed);
     let settings = match &session.downstream.role {
         Role::Edge(_) => settings::public_server(),
-        Role::Gateway(gateway) => settings::server(window, gateway.streams_max.load(Ordering::Relaxed)),
-        Role::Outbound | Role::Inbound(_) => settings::server(window, settings::STREAMS_MAX),
+        // The callers of other clusters are far, so an upload needs a large window.
+        Role::Receiver(_) => settings::server(settings::WINDOW_OF_STREAM, streams_max),
+        Role::Gateway(_) | Role::Outbound | Role::Inbound(_) => settings::server(window, streams_max),
     };
 
     let mut uploads = Uploads::of(session);

@@ -4,8 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use tombolo_clusterset::balance::limited::is_limited;
 use tombolo_clusterset::model::app_protocol::{AppProtocol, app_protocol};
-use tombolo_clusterset::model::endpoint::Readiness;
+use tombolo_clusterset::model::endpoint::{Protocol, Readiness};
 use tombolo_clusterset::model::snapshot::{LocalExport, Scope, SharedMap};
 use tombolo_clusterset::{Import, ServiceKey, Snapshot};
 use tombolo_traffic::access::Rules;
@@ -33,6 +34,8 @@ pub(super) struct InboundPolicy {
     pub(super) compiled: Arc<PolicySet>,
     /// The service port that the application serves.
     pub(super) service: Option<PortId>,
+    /// The exported port whose limit holds for the calls of other clusters.
+    pub(super) limited: Option<PortId>,
     limiters: Vec<Arc<Limiter>>,
     /// Whether the port is declared as HTTP, or has a rate limit that a request must not avoid by an unusual
     /// form.
@@ -125,6 +128,7 @@ impl PolicyCache {
             access,
             tokens: compiled.policies.tokens(&workload),
             limiters,
+            limited: limited_at(&snapshot, application.listen),
             service: found.map(|(id, ..)| id),
             exports: snapshot.exports.clone(),
             services: snapshot.services.clone(),
@@ -167,6 +171,22 @@ fn service_at(snapshot: &Snapshot, address: SocketAddr) -> Option<(PortId, AppPr
                 serves.then(|| (id, app_protocol(port), ready.count()))
             })
         })
+}
+
+/// The exported port with an endpoint at `address` and a limit. Of several, it is the one with the lowest cap.
+fn limited_at(snapshot: &Snapshot, address: SocketAddr) -> Option<PortId> {
+    let ports = (snapshot.exports.values())
+        .flat_map(|export| export.spec.ports.iter().map(move |port| (export, port)));
+    let limited = ports.filter(|(export, port)| {
+        let mut endpoints = export.slices.iter().flat_map(|slice| port.endpoints_in(slice));
+        port.protocol == Protocol::Tcp
+            && is_limited(export, port)
+            && endpoints.any(|(one, number)| SocketAddr::new(one.address, number) == address)
+    });
+
+    let cap = |export: &LocalExport| export.remote_calls.cap_per_pod().unwrap_or(f64::INFINITY);
+    let (export, port) = limited.min_by(|one, other| cap(one.0).total_cmp(&cap(other.0)))?;
+    Some(PortId::tcp(Scope::Clusterset, export.key.clone(), port.port))
 }
 
 #[cfg(test)]

@@ -142,6 +142,17 @@ impl Handler for Requests {
             Err(answer) => return exchange.answer(*answer, &mut record).await,
         };
 
+        let upstream = &session.upstream;
+        let is_remote = (self.caller.cluster.as_ref()).is_some_and(|one| *one != upstream.process.cluster);
+        if let Some(id) = policy.as_ref().and_then(|policy| policy.limited.as_ref())
+            && is_remote
+        {
+            record.remote_call = match upstream.admit_remote_call(id) {
+                Ok(call) => call,
+                Err(full) => return Box::pin(exchange.refuse_at_limit(&full, &mut record)).await,
+            };
+        }
+
         let mut target = self.target(head);
         target.changes = changes;
         exchange.forward(session, &target, &mut record, &|_, _| {}).await

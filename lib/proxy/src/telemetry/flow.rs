@@ -155,6 +155,11 @@ impl<'t> FlowRecord<'t> {
         self.info.path = path;
     }
 
+    /// The counters of its payload, once it is connected.
+    pub(crate) fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
     /// The flow has a backend. The process of the client counts it as a call.
     pub(crate) fn connected(&mut self, endpoint: EndpointLabels, attempts: usize) {
         self.until_connected = None;
@@ -206,13 +211,9 @@ impl<'t> FlowRecord<'t> {
     fn report_connect(&self, cluster: Option<&ClusterId>, end: CallEnd) {
         if let Some((failover, cluster)) = self.failover.as_ref().zip(cluster) {
             let wait = self.after();
-            failover.begin(cluster);
-            failover.finish(
-                cluster,
-                Some(CallResult { end, wait }),
-                None,
-                self.telemetry.process.now(),
-            );
+            let now = self.telemetry.process.now();
+            failover.begin(cluster, now);
+            failover.finish(cluster, Some(CallResult { end, wait }), None, now);
         }
     }
 

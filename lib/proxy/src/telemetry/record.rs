@@ -26,6 +26,7 @@ use crate::codec::body::CopyError;
 use crate::codec::h1::body::MalformedBody;
 use crate::codec::message::{Frame, Headers, Length, REASON_HEADER, RequestHead, ResponseHead};
 use crate::faults::DrillFault;
+use crate::receivers::RemoteCall;
 
 /// The methods that reports name. Clients can send any text.
 const METHODS: [&str; 9] = [
@@ -73,6 +74,8 @@ pub(crate) struct Record<'t> {
     answer_bytes: u64,
     /// What was decided about a call to the application. None for probes of the kubelet.
     pub(crate) admission: Option<Admission>,
+    /// Set while a request of another cluster counts against the limit of its port.
+    pub(crate) remote_call: Option<RemoteCall>,
 }
 
 /// What metrics and logs say about an endpoint.
@@ -126,13 +129,18 @@ impl<'t> Record<'t> {
         Self::begin(telemetry, labels, client, callee.port())
     }
 
-    /// Counts the record as that of a request, notes the head as the client sent it, and continues its trace.
-    pub(crate) fn count_request(&mut self, head: &mut RequestHead, settings: Option<&Settings>) {
-        self.is_counted = true;
+    /// The record is that of a request, which has no response yet.
+    pub(crate) fn note_request(&mut self, head: &RequestHead) {
         self.labels.status = CLIENT_GONE;
         if head.is_grpc() {
             self.labels.protocol = Protocol::Grpc;
         }
+    }
+
+    /// Counts the record as that of a request, notes the head as the client sent it, and continues its trace.
+    pub(crate) fn count_request(&mut self, head: &mut RequestHead, settings: Option<&Settings>) {
+        self.is_counted = true;
+        self.note_request(head);
 
         let span = settings.and_then(|settings| {
             let tracing = settings.tracing.as_ref()?;
@@ -181,6 +189,7 @@ impl<'t> Record<'t> {
             judged_at_gateway: None,
             answer_bytes: 0,
             admission: None,
+            remote_call: None,
         }
     }
 
@@ -207,6 +216,19 @@ impl<'t> Record<'t> {
         if let Some(ticket) = self.judged_at_gateway.take() {
             self.telemetry
                 .end_judged(ticket, |call| call.outcome = self.outcome());
+        }
+    }
+
+    fn end_remote_call(&mut self) {
+        if let Some(call) = self.remote_call.take() {
+            let end = match self.labels.status {
+                CLIENT_GONE => CallEnd::Abandoned,
+                status => CallEnd::Answered {
+                    status,
+                    grpc: self.labels.grpc_status,
+                },
+            };
+            call.finish(end, self.telemetry.process.now());
         }
     }
 
@@ -367,6 +389,7 @@ impl<'t> Record<'t> {
         self.labels.status = head.status;
         self.note_grpc_status(&head.headers);
         self.end_at_gateway();
+        self.end_remote_call();
 
         self.answer_bytes = match head.length {
             Length::Known(bytes) => bytes,
@@ -467,6 +490,7 @@ impl<'t> Record<'t> {
     /// Counts the request, unless it is counted already.
     fn complete(&mut self) {
         self.end_at_gateway();
+        self.end_remote_call();
         if let Some(ticket) = self.judged.take() {
             self.telemetry
                 .end_judged(ticket, |call| call.outcome = self.outcome());

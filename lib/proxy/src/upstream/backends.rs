@@ -269,8 +269,7 @@ fn imported<'s>(
 
 /// The same for a service that this cluster exports.
 fn exported<'s>(snapshot: &'s Snapshot, port: &PortId, address: IpAddr) -> Option<(&'s Endpoint, u16)> {
-    let export = snapshot.exports.get(&port.service)?;
-    let service_port = export.spec.port(port.protocol, port.port)?;
+    let (export, service_port) = port.find_export(snapshot)?;
 
     let slices = export.slices.iter();
     let mut endpoints = slices.flat_map(|slice| service_port.endpoints_in(slice));

@@ -26,10 +26,10 @@ use tokio::net::UdpSocket;
 use tombolo_clusterset::balance::dispatch::{Dispatch, Step};
 use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::model::endpoint::Protocol;
-use tombolo_clusterset::model::policy::races_clusters;
+use tombolo_clusterset::model::policy::{is_adaptive, races_clusters};
 use tombolo_clusterset::{ClusterId, Link, LinkState};
 use tombolo_daemon::seam::net::Stream;
-use tombolo_tunnel::{Flow, UdpFlow};
+use tombolo_tunnel::{Flow, Handling, UdpFlow};
 
 pub use self::application::can_keep_caller_address;
 use self::delay::Delay;
@@ -119,8 +119,8 @@ impl Backend {
 pub(crate) struct BackendConnection {
     pub(crate) attempt: Attempt,
     pub(crate) backend: Backend,
-    /// Whether gateways carry a TLS connection between the sidecars of caller and endpoint.
-    pub(crate) is_nested: bool,
+    /// What the other side does with the payload.
+    pub(crate) handling: Handling,
     /// When it should get no further request.
     pub(crate) retirement: Retirement,
     /// How many attempts were made.
@@ -131,7 +131,7 @@ pub(crate) struct BackendConnection {
 #[derive(Debug)]
 struct Success {
     backend: Backend,
-    is_nested: bool,
+    handling: Handling,
     retirement: Retirement,
 }
 
@@ -139,7 +139,7 @@ impl From<Backend> for Success {
     fn from(backend: Backend) -> Self {
         Self {
             backend,
-            is_nested: false,
+            handling: Handling::default(),
             retirement: Retirement::default(),
         }
     }
@@ -150,7 +150,10 @@ impl BackendConnection {
         Self {
             attempt: attempt.clone(),
             backend: success.backend,
-            is_nested: success.is_nested,
+            handling: Handling {
+                reads_requests: success.handling.reads_requests || attempt.security() == Security::Mtls,
+                ..success.handling
+            },
             retirement: success.retirement,
             attempts,
         }
@@ -240,6 +243,16 @@ impl Upstream {
         }
     }
 
+    /// Whether the connections to `callee` may go to several clusters with ready pods. A cap must not split a database's writes.
+    fn may_split(&self, callee: &Callee) -> bool {
+        let snapshot = self.process.snapshots.current();
+        let found = snapshot
+            .as_ref()
+            .and_then(|snapshot| callee.service()?.find(snapshot));
+
+        found.is_some_and(|(service, port)| is_adaptive(&service.spec, port))
+    }
+
     /// Records how a flow to the endpoint at `address` began.
     pub(crate) fn report(&self, callee: &Callee, address: SocketAddr, success: bool) {
         if let (Some(port), Some(snapshot)) = (callee.service(), self.process.snapshots.current()) {
@@ -310,6 +323,7 @@ async fn race_attempts(
                         remote.remove(&number);
                         let is_last_here = attempts.get(number + 1).map(Attempt::cluster) != Some(attempt.cluster());
                         let stays = route.stays_in_cluster && is_last_here && (error.is_refusal() || error.blames_endpoint());
+                        let stays = stays || (error.is_full() && !upstream.may_split(&route.callee));
                         dispatch.on_failed(number, error.may_try_elsewhere() && !stays);
                         if reasons.len() < REASONS_MAX {
                             reasons.push(error);

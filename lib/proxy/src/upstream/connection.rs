@@ -79,6 +79,8 @@ pub(crate) struct Terms {
     pub(crate) tls: u64,
     /// How many further requests. None: any number.
     pub(crate) allowance: Option<Arc<AtomicI64>>,
+    /// Whether a sidecar or gateway at the other end reads them. Only such a proxy can say that a request was not processed.
+    pub(crate) has_proxy: bool,
 }
 
 impl Terms {
@@ -300,6 +302,13 @@ impl Connection {
             turn: None,
             terms,
         }))
+    }
+
+    pub(crate) fn terms(&self) -> &Terms {
+        match self {
+            Self::Http1(connection) => &connection.terms,
+            Self::Http2(connection) => &connection.terms,
+        }
     }
 
     /// Cancels the request. An HTTP/2 stream is reset when it is dropped.

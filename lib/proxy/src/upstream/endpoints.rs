@@ -246,7 +246,7 @@ impl Endpoints {
 
         let is_request = choice.running.is_some();
         let (chosen, reason) = failover.with_rule(is_request, |rule| {
-            choice::choose(&self.tiers, rule, call, pick, rng)
+            choice::choose(&self.tiers, rule.zip(Some(choice.now)), call, pick, rng)
         })?;
         failover.on_chosen(&chosen.labels.cluster, reason, choice.now);
         Some((chosen, reason))

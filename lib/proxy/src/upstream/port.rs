@@ -13,13 +13,14 @@ use tombolo_traffic::routes::{Frontend, RouteTable};
 use tombolo_traffic_api::Policies;
 use tombolo_traffic_api::policies::ServiceSettings;
 
-use super::backends::Backends;
+use super::backends::{self, Backends};
 use super::counts::Counts;
 use super::endpoints::{Endpoint, EndpointTable, Endpoints};
 use super::pool::IDLE_MAX;
-use super::route::Fallback;
+use super::route::{Fallback, Peer};
 use crate::callee::PortId;
 use crate::failover::PortFailover;
+use crate::process::Process;
 use crate::telemetry::{JudgedCall, JudgedService};
 
 /// A service port.
@@ -120,6 +121,12 @@ impl Port {
             lookup: None,
             fallback: None,
         }
+    }
+
+    /// A port for requests to one given pod. Their callers have applied the policies.
+    pub(crate) fn without_policies(id: &PortId, process: &Process) -> Self {
+        let none = backends::unlisted(process.cluster.clone(), [], &Default::default(), Peer::Anyone);
+        Self::new(id, &none, None, None, process.now())
     }
 
     /// Gives all endpoints, and each subset, the failover that `new` makes for them. Its second argument is their failover in

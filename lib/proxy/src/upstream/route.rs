@@ -10,7 +10,7 @@ use tombolo_clusterset::{ClusterId, Label, Namespace};
 use tombolo_traffic::egress::Address;
 use tombolo_traffic::model::HostTrust;
 use tombolo_trust::SpiffeId;
-use tombolo_tunnel::{ClientPod, FlowPath};
+use tombolo_tunnel::{ClientPod, FlowPath, Payload};
 
 use super::called::Called;
 use crate::callee::{Callee, PortId};
@@ -54,6 +54,8 @@ pub(crate) struct Route {
     pub(crate) stays_in_cluster: bool,
     /// The version of HTTP that a sidecar speaks to the backend. None: the content is not known.
     pub(crate) version: Option<Version>,
+    /// What the gateway of another cluster learns about the content.
+    pub(crate) payload: Payload,
     pub(crate) client: SocketAddr,
     /// The caller of a flow from a tunnel. This process speaks for it.
     pub(crate) source: Option<Arc<SpiffeId>>,
@@ -75,6 +77,7 @@ impl Route {
             attempts,
             stays_in_cluster: false,
             version: None,
+            payload: Payload::Bytes,
             client,
             source: None,
             client_hello: None,

@@ -122,6 +122,7 @@ impl Core {
             setup.workload.clone(),
         );
         observer.register(startup.registry());
+        let receivers = tombolo_proxy::Receivers::register(startup.registry());
         let counting = Arc::clone(&observer);
         let started = Arc::clone(&parts);
         let egress_since_unix = unix_ms(seams.clock.wall()) / 1_000;
@@ -210,6 +211,7 @@ impl Core {
             tunnels: Arc::new(gateways),
             metrics: Arc::new(metrics.clone()),
             observer: Arc::clone(&observer),
+            receivers,
             own: setup.own,
             pod: setup.pod,
             local_first: true,

@@ -259,6 +259,7 @@ impl Site {
             source: self.member.id("ns/shop/sa/client"),
             client: "127.0.0.1:40000".parse().unwrap(),
             is_http1: false,
+            payload: Default::default(),
             client_hello: None,
             pod: Default::default(),
             cluster: None,

@@ -10,7 +10,7 @@ use super::Tunnel;
 use crate::flow::{Flow, FlowError, FlowPath};
 use crate::header::FlowHeader;
 use crate::limits::HEADER_TIMEOUT;
-use crate::reply::{Refusal, Reply};
+use crate::reply::{Handling, Refusal, Reply};
 use crate::udp::UdpFlow;
 use crate::window::ReceiveWindow;
 
@@ -109,15 +109,14 @@ impl IncomingFlow {
     /// # Errors
     /// [`FlowError::Abandoned`]: close the backend connection. [`FlowError::OtherProtocol`] for a UDP flow.
     pub async fn accept(self) -> Result<Flow, FlowError> {
-        self.accept_nested(false).await
+        self.accept_with(Handling::default()).await
     }
 
-    /// Accepts a TCP flow, and tells the opener whether the sidecar of the endpoint has got the header's
-    /// ClientHello.
+    /// Accepts a TCP flow, and tells the opener what happens to its payload.
     ///
     /// # Errors
     /// Those of [`IncomingFlow::accept`].
-    pub async fn accept_nested(mut self, is_nested: bool) -> Result<Flow, FlowError> {
+    pub async fn accept_with(mut self, handling: Handling) -> Result<Flow, FlowError> {
         if self.header.protocol != Protocol::Tcp {
             return Err(FlowError::OtherProtocol);
         }
@@ -129,7 +128,7 @@ impl IncomingFlow {
 
         self.answer(&Reply::Connected {
             datagram_flow: 0,
-            is_nested,
+            handling,
             window,
         })
         .await?;
@@ -148,7 +147,7 @@ impl IncomingFlow {
         let queue = self.tunnel.state().datagrams.open();
         self.answer(&Reply::Connected {
             datagram_flow: queue.id(),
-            is_nested: false,
+            handling: Handling::default(),
             window: 0,
         })
         .await?;

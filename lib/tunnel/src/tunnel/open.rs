@@ -16,7 +16,7 @@ use crate::flow_table::PathChange;
 use crate::header::{self, FlowHeader, HEADER_MAX, HeaderError};
 use crate::limits::STREAM_WAIT;
 use crate::metrics::{Direction, Transport};
-use crate::reply::{DETAIL_MAX, Refusal, Reply};
+use crate::reply::{DETAIL_MAX, Handling, Refusal, Reply};
 use crate::shell::halves::FrameReadError;
 use crate::tunnel_state::udp_share;
 use crate::udp::UdpFlow;
@@ -103,7 +103,7 @@ impl OpenError {
 /// The fields of [`Reply::Connected`].
 struct Acceptance {
     datagram_flow: u64,
-    is_nested: bool,
+    handling: Handling,
 }
 
 impl Tunnel {
@@ -113,21 +113,21 @@ impl Tunnel {
     /// # Errors
     /// [`OpenError`]. No payload has reached a backend.
     pub async fn open(&self, header: &FlowHeader) -> Result<Flow, OpenError> {
-        Ok(self.open_nested(header, || ()).await?.0)
+        Ok(self.open_with(header, || ()).await?.0)
     }
 
-    /// Like [`Tunnel::open`], and returns whether the sidecar of the endpoint has got the header's
-    /// ClientHello. `on_delay` runs if the flow waits in the peer for a further tunnel.
+    /// Like [`Tunnel::open`], and returns what the other side does with the payload.
+    /// `on_delay` runs if the flow waits in the peer for a further tunnel.
     ///
     /// # Errors
     /// Those of [`Tunnel::open`].
-    pub async fn open_nested(
+    pub async fn open_with(
         &self,
         header: &FlowHeader,
         on_delay: impl Fn() + Send + Sync + 'static,
-    ) -> Result<(Flow, bool), OpenError> {
+    ) -> Result<(Flow, Handling), OpenError> {
         let (flow, accepted) = self.begin(header, Protocol::Tcp, on_delay).await?;
-        Ok((flow, accepted.is_nested))
+        Ok((flow, accepted.handling))
     }
 
     /// Opens a UDP flow, like [`Tunnel::open`]. UDP flows may use half of the peer's limit, because they end
@@ -247,13 +247,13 @@ impl Tunnel {
         match Reply::from_wire(reply) {
             Some(Reply::Connected {
                 datagram_flow,
-                is_nested,
+                handling,
                 window,
             }) => {
                 flow.guard.state().add_credit(window);
                 Ok(Acceptance {
                     datagram_flow,
-                    is_nested,
+                    handling,
                 })
             }
             Some(Reply::Refused { refusal, detail }) => {

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use tombolo_clusterset::model::export::ServiceSpec;
 use tombolo_clusterset::model::pod_name::PodName;
-use tombolo_clusterset::model::remote_calls::RemoteCalls;
+use tombolo_clusterset::model::remote_calls::{ADAPTIVE, RemoteCalls};
 use tombolo_clusterset::model::snapshot::{
     EXTERNAL_IPS_MAX, GatewayPort, History, Import, ImportedCluster, LocalExport,
 };
@@ -285,15 +285,16 @@ impl From<&LocalExport> for v1::LocalExport {
             slices: export.slices.iter().map(Into::into).collect(),
             restricted: export.granted.is_some(),
             granted: export.granted.iter().flatten().map(ToString::to_string).collect(),
-            remote_calls_per_pod: export.remote_calls.annotation().unwrap_or_default(),
+            remote_calls_per_pod: export.remote_calls.to_string(),
         }
     }
 }
 
 fn remote_calls(text: &str) -> Result<RemoteCalls, InvalidField> {
-    if text.is_empty() {
-        return Ok(RemoteCalls::default());
+    match text {
+        "" => Ok(RemoteCalls::Unlimited),
+        ADAPTIVE => Ok(RemoteCalls::Adaptive),
+        stated => RemoteCalls::from_str(stated)
+            .map_err(|error| InvalidField::new("remote_calls_per_pod", error.to_string())),
     }
-
-    RemoteCalls::from_str(text).map_err(|error| InvalidField::new("remote_calls_per_pod", error.to_string()))
 }

@@ -13,6 +13,7 @@ pub fn moves_report<'m>(moves: impl Iterator<Item = (&'m Move, &'m MovedCalls)>)
     for (moved, calls) in moves {
         let list = match moved.cause {
             Cause::OpenConnections => &mut report.open_connections,
+            Cause::Refusal => &mut report.refusals,
             Cause::Overflow | Cause::Ejection | Cause::Unreachable => &mut report.moves,
         };
         list.push(move_message(moved, calls));
@@ -46,7 +47,7 @@ fn move_message(moved: &Move, calls: &MovedCalls) -> v1::Move {
 pub fn reported_moves(report: &v1::CallerReport) -> Result<Vec<(Move, MovedCalls)>, InvalidField> {
     check_count(
         "moves",
-        report.moves.len() + report.open_connections.len(),
+        report.moves.len() + report.open_connections.len() + report.refusals.len(),
         MOVES_MAX,
     )?;
 
@@ -55,7 +56,11 @@ pub fn reported_moves(report: &v1::CallerReport) -> Result<Vec<(Move, MovedCalls
         .open_connections
         .iter()
         .map(|sent| parse_move(sent, Cause::OpenConnections));
-    moves.chain(open).collect()
+    let refusals = report
+        .refusals
+        .iter()
+        .map(|sent| parse_move(sent, Cause::Refusal));
+    moves.chain(open).chain(refusals).collect()
 }
 
 fn cause_of(sent: &v1::Move) -> Cause {

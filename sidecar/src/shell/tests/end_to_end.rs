@@ -132,7 +132,11 @@ impl Gateway {
         is_nested: bool,
         sidecar: impl AsyncRead + AsyncWrite,
     ) -> io::Result<()> {
-        let flow = flow.accept_nested(is_nested).await.map_err(io::Error::other)?;
+        let handling = tombolo_tunnel::Handling {
+            is_nested,
+            reads_requests: false,
+        };
+        let flow = flow.accept_with(handling).await.map_err(io::Error::other)?;
         if matches!(*self.behaviour.lock(), Behaviour::NestsWithGap) {
             tokio::time::sleep(GAP).await;
         }

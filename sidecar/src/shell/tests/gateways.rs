@@ -95,6 +95,7 @@ impl Caller {
             source: self.identity.id(),
             client: SocketAddr::from(([127, 0, 0, 1], 40_000)),
             is_http1: false,
+            payload: Default::default(),
             client_hello: None,
             pod: Default::default(),
             cluster: None,

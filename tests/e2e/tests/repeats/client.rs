@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use http::Request;
+use http::response::Parts;
+use http_body_util::BodyExt;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
@@ -46,7 +48,7 @@ struct State {
     error: Option<anyhow::Error>,
 }
 
-enum Connection {
+pub(super) enum Connection {
     Http1(http1::SendRequest<String>),
     Http2(http2::SendRequest<String>),
 }
@@ -98,17 +100,27 @@ impl Client {
             (WRITES.choose(rng), BODY_SIZES.choose(rng))
         };
 
-        let request = Request::builder().method(*method.context("a method")?);
-        let request = match self.version {
-            Version::Http1 => request.uri(format!("/{number}")).header("host", "store"),
-            Version::Http2 => request.uri(format!("http://store/{number}")),
-        };
-        Ok(request.body("x".repeat(*size.context("a size")?))?)
+        request(
+            self.version,
+            method.context("a method")?,
+            number,
+            *size.context("a size")?,
+        )
     }
 }
 
+/// The request with this `number`, whose body has `size` bytes.
+pub(super) fn request(version: Version, method: &str, number: u64, size: usize) -> Result<Request<String>> {
+    let request = Request::builder().method(method);
+    let request = match version {
+        Version::Http1 => request.uri(format!("/{number}")).header("host", "store"),
+        Version::Http2 => request.uri(format!("http://store/{number}")),
+    };
+    Ok(request.body("x".repeat(size))?)
+}
+
 impl Connection {
-    async fn open(address: SocketAddr, version: Version) -> Result<Self> {
+    pub(super) async fn open(address: SocketAddr, version: Version) -> Result<Self> {
         let stream = TokioIo::new(TcpStream::connect(address).await?);
 
         match version {
@@ -127,6 +139,17 @@ impl Connection {
 
     /// Returns the cluster that has answered.
     async fn send(&mut self, request: Request<String>) -> Result<String> {
+        let head = self.exchange(request).await?;
+        let cluster = head.headers.get(CLUSTER_HEADER);
+
+        Ok(cluster
+            .with_context(|| format!("a proxy has answered: {head:?}"))?
+            .to_str()?
+            .to_owned())
+    }
+
+    /// Returns the head of the response, once its body has ended.
+    pub(super) async fn exchange(&mut self, request: Request<String>) -> Result<Parts> {
         let response = match self {
             Self::Http1(sender) => {
                 sender.ready().await?;
@@ -135,10 +158,8 @@ impl Connection {
             Self::Http2(sender) => sender.send_request(request).await?,
         };
 
-        let cluster = response.headers().get(CLUSTER_HEADER);
-        Ok(cluster
-            .with_context(|| format!("a proxy has answered: {response:?}"))?
-            .to_str()?
-            .to_owned())
+        let (head, body) = response.into_parts();
+        body.collect().await?;
+        Ok(head)
     }
 }

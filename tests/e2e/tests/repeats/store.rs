@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use http::{Request, Response};
@@ -28,12 +28,13 @@ pub(super) const CLUSTER_HEADER: &str = "x-cluster";
 const WORK: Duration = Duration::from_millis(40);
 
 /// A closing store answers all but one in so many requests.
-const CLOSES_ONE_IN: u64 = 3;
+pub(super) const CLOSES_ONE_IN: u64 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Store {
     /// By number and method.
     processed: Mutex<BTreeMap<(u64, String), u32>>,
+    connections: AtomicU32,
     is_closing: AtomicBool,
     /// The methods of the requests at which it has closed.
     closed: Mutex<BTreeSet<String>>,
@@ -54,6 +55,17 @@ impl Store {
 
     pub(super) fn has_closed_all_methods(&self) -> bool {
         self.closed.lock().len() == READS.len() + WRITES.len()
+    }
+
+    pub(super) fn times_processed(&self, wanted: u64) -> u32 {
+        let processed = self.processed.lock();
+        let of_request = processed.iter().filter(|((number, _), _)| *number == wanted);
+        of_request.map(|(_, times)| times).sum()
+    }
+
+    /// The connections that its pods have accepted.
+    pub(super) fn connections(&self) -> u32 {
+        self.connections.load(Ordering::SeqCst)
     }
 
     pub(super) fn has_repeated_a_read(&self) -> bool {
@@ -116,6 +128,7 @@ async fn accept(listener: TcpListener, cluster: &'static str, store: Arc<Store>)
 
     loop {
         let (stream, _) = listener.accept().await.expect("a descriptor is free");
+        store.connections.fetch_add(1, Ordering::SeqCst);
         connections.spawn(serve(stream, cluster, Arc::clone(&store)));
     }
 }
@@ -148,6 +161,9 @@ async fn answer(
     }
 
     tokio::time::sleep(WORK).await;
-    let response = Response::builder().header(CLUSTER_HEADER, cluster);
+    // A proxy that believes these headers of an application sends the request again.
+    let response = Response::builder().header("x-tombolo-unprocessed", "full");
+    let response = response.header("x-tombolo-lost", "1");
+    let response = response.header(CLUSTER_HEADER, cluster);
     Ok(response.body(String::new()).expect("a valid response"))
 }

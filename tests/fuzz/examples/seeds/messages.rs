@@ -124,7 +124,7 @@ fn flows() -> Vec<Seed> {
     let connected = Reply::Connected {
         window: 16_384,
         datagram_flow: 9,
-        is_nested: false,
+        handling: Default::default(),
     }
     .to_wire();
     let two = [encode_capsule(b"one").unwrap(), encode_capsule(b"").unwrap()].concat();

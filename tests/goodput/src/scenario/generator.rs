@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{Calls, Clients, Failure, Family, HOME, Policy, Scenario, Servers, Times, Way};
+use super::{Calls, Clients, Failure, Family, HOME, Policy, Receivers, Scenario, Servers, Times, Way};
 
 /// The lengths of these lists have no common divisor, so consecutive seeds go through all their combinations.
 const CALLS: [Calls; 7] = [
@@ -91,6 +91,7 @@ impl Scenario {
 
         let mut scenario = Self::fill(family, seed, outline, REAL_RATE_MAX, rng);
         scenario.round_trips.fill(0.0);
+        scenario.receivers = Receivers::Gateways(1);
         scenario.times = match scenario.failure {
             Failure::Pause => Times {
                 fails_at: 10.0,
@@ -163,6 +164,7 @@ impl Scenario {
             severity: rng.random_range(0.8..1.2),
             slowdown: rng.random_range(2.0..4.0),
             dead_hangs: rng.random_bool(0.5),
+            receivers: one_of(rng, &[Receivers::Gateways(2), Receivers::Sidecars]),
             times: Times::of(failure, deadline, clients.callers as f64 / rate),
         }
     }

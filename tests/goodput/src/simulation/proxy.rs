@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
-use tombolo_clusterset::balance::choice::{Call, Purpose, choose};
+use tombolo_clusterset::balance::choice::{Call, Purpose, Reason, choose};
 use tombolo_clusterset::balance::ejection::{Member, OutlierPolicy, Outliers};
 use tombolo_clusterset::balance::failover::Failover;
 use tombolo_clusterset::balance::load::{Load, least_latency};
@@ -34,6 +34,13 @@ pub(super) struct Proxy {
     next_readmission: Option<Instant>,
     /// By cluster and number.
     endpoints: Vec<Vec<Arc<Endpoint>>>,
+}
+
+/// The clusters that have refused one try, and its planned cluster if results have moved it.
+#[derive(Default)]
+pub(super) struct Refusals {
+    pub(super) clusters: Vec<ClusterId>,
+    moved_from: Option<ClusterId>,
 }
 
 /// A pod as one proxy knows it.
@@ -90,15 +97,17 @@ impl Proxy {
         }
     }
 
-    /// The pod of a try after those that were `tried`. The client of a gateway has connections to the pods `kept`.
+    /// The pod of a try after those that were `tried`. The client of a gateway has connections to the pods `kept`. None if no cluster
+    /// remains after the `refusals`.
     pub(super) fn choose<R: Rng>(
         &mut self,
         view: &View,
         tried: &[Pod],
         kept: &[Pod],
+        refusals: &mut Refusals,
         now: Instant,
         rng: &mut R,
-    ) -> Pod {
+    ) -> Option<Pod> {
         self.follow(view, now);
 
         let endpoint = |pod: &Pod| Arc::clone(&self.endpoints[pod.cluster][pod.number]);
@@ -110,6 +119,8 @@ impl Proxy {
             },
             tried: &Vec::from_iter(tried.iter().map(endpoint)),
             kept: &Vec::from_iter(kept.iter().map(|pod| (endpoint(pod), 0))),
+            refused: &refusals.clusters,
+            moved_from: refusals.moved_from.as_ref(),
             ..Call::default()
         };
         let pick = |_, some: &[Arc<Endpoint>], rng: &mut R| {
@@ -120,18 +131,21 @@ impl Proxy {
             }
         };
 
-        let failover = self.may_move.then_some(&self.failover);
-        let (chosen, _) = choose(&self.tiers, failover, &call, pick, rng).expect("a pod is ready");
-        chosen.pod
+        let failover = self.may_move.then_some((&self.failover, now));
+        let (chosen, reason) = choose(&self.tiers, failover, &call, pick, rng)?;
+        if let Reason::MovedFrom(planned) = reason {
+            refusals.moved_from = Some(planned.clone());
+        }
+        Some(chosen.pod)
     }
 
-    pub(super) fn begin(&mut self, pod: Pod) {
-        self.failover.begin(&IDS[pod.cluster]);
+    pub(super) fn begin(&mut self, pod: Pod, now: Instant) {
+        self.failover.begin(&IDS[pod.cluster], now);
         self.load(pod).begin();
     }
 
     pub(super) fn finish(&mut self, pod: Pod, result: CallResult, now: Instant) {
-        self.failover.finish(&IDS[pod.cluster], Some(result));
+        self.failover.finish(&IDS[pod.cluster], Some(result), now);
         self.load(pod).end();
         if !self.reads_requests {
             return;

@@ -187,6 +187,7 @@ const PROXY: &[&str] = &[
     "faults",
     "failover",
     "moves",
+    "receivers",
     "transport",
     "codec",
     "stream",

@@ -71,7 +71,6 @@ fn chosen(tiers: &Tiers, call: &Call<'_, Pod>) -> Vec<String> {
         pods: tier.candidates.len(),
         is_planned: tier.share > 0,
         takes_moved_calls: true,
-        round_trip: Duration::ZERO,
     };
     let mut failover = Failover::default();
     failover.set_places(healthy(tiers).map(|(_, tier)| place(tier)).collect());
@@ -84,7 +83,8 @@ fn chosen(tiers: &Tiers, call: &Call<'_, Pod>) -> Vec<String> {
         }
     };
     let mut rng = StdRng::seed_from_u64(1);
-    let pods = (0..100).filter_map(|_| choose(tiers, Some(&failover), call, pick, &mut rng));
+    let pods =
+        (0..100).filter_map(|_| choose(tiers, Some((&failover, Instant::now())), call, pick, &mut rng));
 
     let names: BTreeSet<String> = pods
         .map(|(pod, _)| format!("{}{}", pod.cluster, pod.number))

@@ -1,7 +1,5 @@
 //! Single rules. The goodput test has queues, many callers and changing plans.
 
-use std::time::Duration;
-
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -16,6 +14,7 @@ const OK: CallEnd = CallEnd::SUCCESS;
 struct Caller {
     failover: Failover,
     rng: StdRng,
+    now: Instant,
 }
 
 fn places() -> Vec<Place> {
@@ -24,7 +23,6 @@ fn places() -> Vec<Place> {
         pods: 4,
         is_planned: name == NAMES[0],
         takes_moved_calls: true,
-        round_trip: Duration::ZERO,
     };
     NAMES.map(place).into()
 }
@@ -35,7 +33,8 @@ impl Caller {
         failover.set_places(places);
 
         let rng = StdRng::seed_from_u64(1);
-        Self { failover, rng }
+        let now = Instant::now();
+        Self { failover, rng, now }
     }
 
     /// The percentage of 1,000 calls that each cluster gets while its calls end so.
@@ -51,7 +50,7 @@ impl Caller {
         for number in 0..count {
             let cluster = self
                 .failover
-                .choose(&planned, &mut self.rng)
+                .choose(&planned, self.now, &mut self.rng)
                 .unwrap_or(&planned)
                 .clone();
             let at = NAMES.iter().position(|name| *name == cluster.as_str()).unwrap();
@@ -62,8 +61,10 @@ impl Caller {
                 50
             });
 
-            self.failover.begin(&cluster);
-            self.failover.finish(&cluster, Some(CallResult { end, wait }));
+            self.failover.begin(&cluster, self.now);
+            self.now += wait;
+            self.failover
+                .finish(&cluster, Some(CallResult { end, wait }), self.now);
             calls[at] += 1;
         }
         calls.map(|calls| 100 * calls / count)
@@ -140,9 +141,20 @@ fn an_earlier_outage_of_all_clusters_delays_no_failover() {
 }
 
 #[test]
+fn a_small_standby_that_was_dead_is_found_soon() {
+    let mut places = places();
+    places.truncate(2);
+    places[0].pods = 400;
+    let mut caller = Caller::new(places);
+    assert!(caller.call([Broken; 3])[1] <= 6, "it gets only probes");
+
+    assert!(caller.call([Broken, OK, OK])[1] >= 85);
+}
+
+#[test]
 fn idle_streams_delay_no_failback() {
     let mut caller = Caller::new(places());
-    (0..100).for_each(|_| caller.failover.begin(&id("east")));
+    (0..100).for_each(|_| caller.failover.begin(&id("east"), caller.now));
     caller.call([Broken, OK, OK]);
 
     caller.call_with(6_000, |_| [OK; 3]);
@@ -155,24 +167,63 @@ fn one_failure_moves_no_call_of_a_new_caller() {
     let end = CallEnd::answered(500);
     let wait = Duration::ZERO;
 
-    failover.begin(&id("east"));
-    failover.finish(&id("east"), Some(CallResult { end, wait }));
-    assert!(!failover.is_failing_over());
+    failover.begin(&id("east"), Instant::now());
+    failover.finish(&id("east"), Some(CallResult { end, wait }), Instant::now());
+    assert!(!failover.clusters[0].has_window());
 }
 
 #[test]
-fn errors_close_no_window_of_a_standby_that_is_only_far() {
+fn a_dead_cluster_gets_one_probe_in_each_pause() {
     let mut caller = Caller::new(places());
-    caller.call([OK; 3]);
-    caller.call([Broken, OK, Broken]);
+    caller.call([Broken, OK, OK]);
 
-    let west = id("west");
-    for end in [OK, CallEnd::answered(429), CallEnd::answered(503)].repeat(100) {
-        let wait = Duration::from_millis(200);
-        caller.failover.begin(&west);
-        caller.failover.finish(&west, Some(CallResult { end, wait }));
-    }
-    assert!(caller.failover.clusters[1].window >= 1.0);
+    // These calls last 500 s, and each pause at least 5 s.
+    assert_eq!(caller.call_with(10_000, |_| [Broken, OK, OK])[0], 0);
+
+    let east = id("east");
+    let Caller { failover, rng, now } = &mut caller;
+    let mut is_probed =
+        |failover: &Failover, now| (0..1_000).any(|_| failover.choose(&east, now, rng).is_none());
+    assert!(is_probed(failover, *now + PAUSE_MIN));
+
+    failover.begin(&east, *now);
+    assert!(!is_probed(failover, *now + PAUSE_MIN), "a probe is open");
+    assert!(
+        is_probed(failover, *now + PAUSE_MAX),
+        "that probe has no deadline"
+    );
+}
+
+#[test]
+fn a_service_that_mostly_answers_404_fails_over() {
+    let lookup = |number: usize| CallEnd::answered(if number.is_multiple_of(20) { 200 } else { 404 });
+    let mut caller = Caller::new(places());
+    caller.call_with(1_000, |number| [lookup(number); 3]);
+
+    let calls = caller.call_with(1_000, |number| {
+        [CallEnd::answered(503), lookup(number), lookup(number)]
+    });
+    assert!(calls[0] <= 5, "{calls:?}");
+}
+
+#[test]
+fn a_refused_call_tries_each_cluster_that_serves_calls_and_its_own_last() {
+    let after = |caller: &Caller, refused: &[&str]| {
+        let refused: Vec<_> = refused.iter().map(|name| id(name)).collect();
+        caller
+            .failover
+            .choose_after_refusal(&id("east"), &refused)
+            .cloned()
+    };
+
+    let mut caller = Caller::new(places());
+    assert_eq!(after(&caller, &["west"]), Some(id("north")));
+    assert_eq!(after(&caller, &["west", "north"]), Some(id("east")));
+    assert_eq!(after(&caller, &["east"]), Some(id("west")));
+    assert_eq!(after(&caller, &NAMES), None);
+
+    caller.call_with(50_000, |_| [Broken, OK, OK]);
+    assert_eq!(after(&caller, &["west", "north"]), None);
 }
 
 #[test]
@@ -205,11 +256,11 @@ fn the_last_retry_goes_to_no_cluster_that_is_clearly_worse() {
 #[test]
 fn open_calls_are_counted_while_their_cluster_is_away() {
     let mut failover = Caller::new(places()).failover;
-    failover.begin(&id("north"));
-    failover.begin(&id("north"));
+    failover.begin(&id("north"), Instant::now());
+    failover.begin(&id("north"), Instant::now());
 
     failover.set_places(places()[..2].to_vec());
-    failover.finish(&id("north"), None);
+    failover.finish(&id("north"), None, Instant::now());
     failover.set_places(places());
 
     assert_eq!(failover.clusters[2].open, 1);

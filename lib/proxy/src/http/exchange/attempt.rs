@@ -3,18 +3,16 @@
 
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::operations::open_call::Closure;
 use tombolo_daemon::seam::clock::at;
 use tombolo_traffic::retry::TryEnd;
 
 use super::connection;
-use super::failure::{Failure, TryError, UNPROCESSED_HEADER};
+use super::failure::{FULL, Failure, LOST_HEADER, TryError, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
 use super::lease::Lease;
 use super::progress::Progress;
@@ -54,6 +52,8 @@ enum Transfer {
     Upgrade,
     /// The request has only waited on its backend connection, and needs another one.
     Unsent,
+    /// The backend's cluster has refused the request at its limit. Its connection can carry another if the request `is_whole`.
+    Refused { is_whole: bool },
 }
 
 impl<'t> Try<'t> {
@@ -105,6 +105,15 @@ impl<'t> Try<'t> {
 
             match self.transfer(exchange, &mut lease, replay, retries, record).await {
                 Ok(Transfer::Unsent) => retries.tries.visited.truncate(visited),
+                Ok(Transfer::Refused { is_whole }) => {
+                    let cluster = lease.endpoint.labels.cluster.clone();
+                    if is_whole {
+                        self.release(lease, &Transfer::Complete, exchange, record);
+                    }
+
+                    retries.tries.visited.truncate(visited);
+                    retries.on_refused(&cluster)?;
+                }
                 Ok(transfer) => return Ok(self.release(lease, &transfer, exchange, record)),
                 Err(failed) => {
                     if matches!(&failed, TryError::Client(error) if error.kind() != io::ErrorKind::UnexpectedEof)
@@ -180,6 +189,7 @@ impl<'t> Try<'t> {
         let ends_client = ends_client(lease, record);
         let endpoint = &lease.endpoint;
         let is_reused = lease.is_reused;
+        let has_proxy = lease.connection.terms().has_proxy;
         let upload = Upload::new(head.length == Length::Empty, self.target.version);
         let progress = Mutex::new(Progress::new(
             record,
@@ -251,7 +261,25 @@ impl<'t> Try<'t> {
             }
         };
 
-        check_response(head, &mut response, endpoint, &mut progress.lock(), retries)?;
+        // The client does not see these headers, and an application cannot forge them.
+        if response.headers.take(LOST_HEADER).is_some() && has_proxy {
+            return Err(lost(SendError::Lost(io::ErrorKind::ConnectionReset.into())));
+        }
+
+        let unprocessed = response.headers.take(UNPROCESSED_HEADER).filter(|_| has_proxy);
+        if unprocessed.as_ref().is_some_and(|reason| reason == FULL) {
+            progress.lock().tell(Feedback::on_refused);
+            let is_whole = upload.is_whole();
+            return Ok(Transfer::Refused { is_whole });
+        }
+
+        check_response(
+            head,
+            &response,
+            unprocessed.is_some(),
+            &mut progress.lock(),
+            retries,
+        )?;
         progress.lock().on_head(&mut response);
 
         self.adapt_response(head, &mut response, ends_client);
@@ -361,8 +389,8 @@ fn ends_client(lease: &Lease, record: &Record<'_>) -> bool {
 /// Reports a response to the health of its endpoint. Fails if another try must follow.
 fn check_response(
     request: &RequestHead,
-    response: &mut ResponseHead,
-    endpoint: &Arc<Endpoint>,
+    response: &ResponseHead,
+    is_unprocessed: bool,
     progress: &mut Progress<'_, '_>,
     retries: &Retries<'_>,
 ) -> Result<(), TryError> {
@@ -375,9 +403,10 @@ fn check_response(
         _ => feedback.report(outcome),
     });
 
-    let outcome = match is_unprocessed(endpoint, response) {
-        true => TryEnd::NotProcessed,
-        false => outcome,
+    let outcome = if is_unprocessed {
+        TryEnd::NotProcessed
+    } else {
+        outcome
     };
     if let Some(again) = retries.again(outcome) {
         progress.tell(Feedback::on_served);
@@ -412,10 +441,4 @@ fn outcome(response: &ResponseHead) -> TryEnd {
         status: response.status,
         grpc: response.headers.grpc_status().map(u16::from),
     }
-}
-
-/// Whether the sidecar of `endpoint` says that its application has not got the request. The client does not
-/// see this header.
-fn is_unprocessed(endpoint: &Arc<Endpoint>, response: &mut ResponseHead) -> bool {
-    response.headers.take(UNPROCESSED_HEADER).is_some() && endpoint.labels.security == Security::Mtls
 }

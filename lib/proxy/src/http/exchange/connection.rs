@@ -32,7 +32,7 @@ pub(super) async fn find(
     let demand = demand(session, target, head, purpose);
 
     // The dials are boxed, because handshakes make these futures large, and most requests need none.
-    if let Role::Inbound(application) = &session.downstream.role {
+    if let Role::Inbound(application) | Role::Receiver(application) = &session.downstream.role {
         let pinned = session.downstream.take(|_| true).map(Lease::pinned);
         return match pinned.or_else(|| Lease::pooled(session, application, demand)) {
             Some(lease) => Ok(lease),
@@ -43,6 +43,9 @@ pub(super) async fn find(
     let current = current_port(session, target, purpose);
     let port = current.as_ref().unwrap_or(&target.port);
     let none = || {
+        if let Some(cluster) = tries.refused.last() {
+            return Failure::full(cluster);
+        }
         let reason = format!("no endpoint of {} is ready and reachable", port.id.service);
         Failure::new(503, Some(Cause::NoEndpoint), reason)
     };
@@ -68,6 +71,8 @@ pub(super) async fn find(
     let call = Call {
         purpose,
         tried: visited,
+        refused: &tries.refused,
+        moved_from: tries.moved_from.as_ref(),
         key,
         leaves_cluster: target.leaves_cluster,
         kept: &kept,
@@ -83,6 +88,11 @@ pub(super) async fn find(
         .choose(&call, choice, &mut process.rng())
         .ok_or_else(none)?;
     let stays_in_cluster = reason == Reason::SameCluster;
+    match reason {
+        Reason::MovedFrom(planned) => tries.moved_from = Some(planned.clone()),
+        Reason::Refusal => {}
+        _ => tries.moved_from = None,
+    }
     visited.push(Arc::clone(&chosen));
 
     let mut lease = match Lease::pooled(session, &chosen, demand) {
@@ -137,7 +147,7 @@ fn connected_unready<'e>(
         Role::Outbound => unready()
             .find(|one| is_connected(&one.pool))
             .or_else(|| unready().find(is_shared)),
-        Role::Inbound(_) | Role::Edge(_) => None,
+        Role::Inbound(_) | Role::Receiver(_) | Role::Edge(_) => None,
     }
 }
 

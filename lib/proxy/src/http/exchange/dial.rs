@@ -4,12 +4,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::time::timeout;
+use tombolo_clusterset::mesh::edges::Security;
 use tombolo_observability::call::Cause;
+use tombolo_tunnel::Payload;
 
 use super::failure::{Event, Failure};
 use super::feedback::OpenCall;
 use super::lease::Lease;
 use crate::callee::Callee;
+use crate::codec::Version;
 use crate::codec::h2::growth::WindowGrowth;
 use crate::http::downstream::{Role, Session};
 use crate::http::target::{Target, limit};
@@ -136,6 +139,9 @@ impl<'d> Dial<'d> {
             retirement: connected.retirement,
             tls: demand.tls,
             allowance: requests_max.map(|most| Arc::new(i64::from(most).into())),
+            // Gateways of earlier releases do not say that they have reached a sidecar.
+            has_proxy: target.tls.is_none()
+                && (connected.handling.reads_requests || endpoint.labels.security == Security::Mtls),
         };
         let connection = Connection::new(backend, target.version, Some(permit), terms, options).await;
         let connection = connection.map_err(|error| Failure::unreachable(error.to_string()))?;
@@ -171,6 +177,11 @@ impl<'d> Dial<'d> {
             subset: target.subset().cloned(),
             stays_in_cluster: self.stays_in_cluster,
             version: Some(target.version).filter(|_| target.tls.is_none()),
+            payload: match (&target.tls, target.version) {
+                (Some(_), _) => Payload::Bytes,
+                (None, Version::Http1) => Payload::Http1,
+                (None, Version::Http2) => Payload::Http2,
+            },
             ..Route::new(Callee::Service(target.port.id.clone()), session.client, attempts)
         };
 

@@ -2,14 +2,23 @@
 
 use std::io;
 
+use tombolo_clusterset::ClusterId;
 use tombolo_observability::call::Cause;
 use tombolo_traffic::retry::{RetryReason, TryEnd};
 
 use crate::codec::h1::body::MalformedBody;
+use crate::receivers::Full;
 use crate::upstream::connection::SendError;
 
-/// With this header, a sidecar tells the caller's sidecar that its application has not got the request.
+/// With this header, a proxy tells the caller's proxy that the application has not got the request.
 pub(super) const UNPROCESSED_HEADER: &str = "x-tombolo-unprocessed";
+
+/// Its value if the request was refused at the limit for the calls of other clusters.
+pub(super) const FULL: &str = "full";
+
+/// With this header, a gateway tells the caller's proxy that the pod's HTTP/2 connection has ended before the response. That proxy
+/// then acts as if its own connection had ended.
+pub(super) const LOST_HEADER: &str = "x-tombolo-lost";
 
 /// The side that has failed.
 #[derive(Debug)]
@@ -46,6 +55,8 @@ pub(super) enum Event {
     Invalid,
     /// The server has refused the HTTP/2 stream unprocessed.
     Unprocessed,
+    /// The server's cluster is at its limit. Without proxies, the server would be overloaded.
+    Full,
     /// The server reset the HTTP/2 stream.
     Reset(h2::Reason),
 }
@@ -82,6 +93,16 @@ impl Failure {
 
     pub(super) fn unreachable(reason: String) -> Self {
         Self::new(503, Some(Cause::NotConnected), reason)
+    }
+
+    /// `cluster` has refused the request at its limit, and no other one can take it.
+    pub(super) fn full(cluster: &ClusterId) -> Self {
+        let cluster = cluster.clone();
+
+        Self {
+            event: Some(Event::Full),
+            ..Self::new(503, Some(Cause::Overloaded), Full { cluster }.to_string())
+        }
     }
 
     pub(super) fn timed_out() -> Self {

@@ -69,6 +69,22 @@ impl<'f> Feedback<'f> {
         self.in_cluster.finish(None);
     }
 
+    /// The cluster has refused the try at its limit. That counts neither against it nor against the endpoint.
+    pub(super) fn on_refused(&mut self) {
+        let process = &self.session.upstream.process;
+        if let Some(failover) = self.in_cluster.failover {
+            failover.count_move(
+                self.in_cluster.cluster,
+                &process.cluster,
+                Cause::Refusal,
+                process.now(),
+            );
+        }
+
+        self.endpoint.pool.signs.on_response();
+        self.report(TryEnd::NotProcessed);
+    }
+
     /// The status of a gRPC call is unknown until a message or the trailers follow its head.
     pub(super) fn await_grpc_status(&mut self) {
         let now = self.session.upstream.process.now();
@@ -152,7 +168,7 @@ impl<'o> OpenCall<'o> {
         now: Instant,
     ) -> Self {
         if let Some(failover) = failover {
-            failover.begin(cluster);
+            failover.begin(cluster, now);
         }
 
         Self {

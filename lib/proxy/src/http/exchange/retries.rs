@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
+use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::balance::choice::Purpose;
 use tombolo_traffic::retry::{self, Facts, RetryReason, TryEnd};
 
@@ -21,6 +22,10 @@ pub(super) struct Tries {
     pub(super) purpose: Purpose,
     /// Their endpoints. Most requests try one.
     pub(super) visited: SmallVec<[Arc<Endpoint>; 2]>,
+    /// The clusters that have refused the present one at their limit.
+    pub(super) refused: Vec<ClusterId>,
+    /// The cluster that the plan had drawn for the present one, if results have moved it.
+    pub(super) moved_from: Option<ClusterId>,
     /// How many have failed.
     failed: u32,
     /// The last one that a server may have processed.
@@ -75,10 +80,22 @@ impl Retries<'_> {
             .then_some(pause)
     }
 
+    /// `cluster` has refused the present try at its limit. The try goes on in another cluster, unless the request is not kept.
+    pub(super) fn on_refused(&mut self, cluster: &ClusterId) -> Result<(), Failure> {
+        // A race of connections can end in a cluster that has refused the try before.
+        if !self.read.is_kept() || self.tries.refused.contains(cluster) {
+            return Err(Failure::full(cluster));
+        }
+
+        self.tries.refused.push(cluster.clone());
+        Ok(())
+    }
+
     /// Another try follows `failure`.
     pub(super) fn on_failed(&mut self, failure: Failure) {
         let tries = &mut self.tries;
         tries.failed += 1;
+        tries.refused.clear();
 
         let is_last = self
             .target

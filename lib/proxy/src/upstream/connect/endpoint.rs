@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tombolo_clusterset::balance::dispatch::OPEN_LIMIT;
 use tombolo_daemon::seam::net::{DialOptions, Stream};
+use tombolo_tunnel::Handling;
 
 use super::error::{CONNECT_TIMEOUT, ConnectError};
 use super::lost_cluster::until_cluster_is_lost;
@@ -70,7 +71,10 @@ impl From<EndpointConnection> for Success {
     fn from(connection: EndpointConnection) -> Self {
         Self {
             backend: Backend::Connection(connection.stream, connection.own),
-            is_nested: connection.is_nested,
+            handling: Handling {
+                is_nested: connection.is_nested,
+                ..Handling::default()
+            },
             retirement: connection.retirement,
         }
     }

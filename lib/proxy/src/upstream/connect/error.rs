@@ -98,6 +98,11 @@ impl ConnectError {
         }
     }
 
+    /// Whether the service has as many connections of other clusters as its export allows.
+    pub(super) fn is_full(&self) -> bool {
+        matches!(self, Self::Tunnel(OpenError::Refused { refusal, .. }) if *refusal == Refusal::Full)
+    }
+
     /// Whether another attempt may succeed. A refusal can concern the caller and hold everywhere.
     pub(super) fn may_try_elsewhere(&self) -> bool {
         match self {
@@ -128,6 +133,9 @@ pub(super) fn not_connected(callee: &Callee, reasons: &[ConnectError]) -> FlowEr
     let (kind, text) = match reasons {
         [] => (ErrorKind::NotConnected, "no backend answered in time".to_owned()),
         _ if reasons.iter().all(denies) => (ErrorKind::Forbidden, texts.join("; ")),
+        _ if reasons.iter().all(ConnectError::is_full) => {
+            (ErrorKind::Refused(Refusal::Full), texts.join("; "))
+        }
         [ConnectError::Egress(GatewayError::Limit(_))] => (ErrorKind::OverLimit, texts.join("; ")),
         _ => (ErrorKind::NotConnected, texts.join("; ")),
     };

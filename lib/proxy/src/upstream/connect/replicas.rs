@@ -1,5 +1,5 @@
 //! Asks the replicas of another cluster's gateway until one connects a flow. A replica can answer its peers
-//! and still not reach the pods.
+//! and still not reach the pods, or have used up its part of a cap.
 
 use std::collections::BTreeSet;
 
@@ -64,5 +64,5 @@ pub(super) async fn open_at_any<T, Opening: Future<Output = Result<T, OpenError>
 }
 
 fn is_handed_back(error: &OpenError) -> bool {
-    matches!(error, OpenError::Refused { refusal, .. } if *refusal == Refusal::BackendRefused)
+    matches!(error, OpenError::Refused { refusal, .. } if matches!(refusal, Refusal::BackendRefused | Refusal::Full))
 }

@@ -12,7 +12,7 @@ use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::policy::requires_end_to_end;
 use tombolo_pool::{NoTunnel, Pool, Request};
 use tombolo_tunnel::limits::UNANNOUNCED_AGE_MAX;
-use tombolo_tunnel::{ClientPod, FlowHeader, FlowPath, OpenError, Refusal, Tunnel};
+use tombolo_tunnel::{ClientPod, FlowHeader, FlowPath, Handling, OpenError, Refusal, Tunnel};
 
 use super::delay::Delay;
 use super::error::ConnectError;
@@ -81,8 +81,7 @@ impl Destination<'_> {
 /// A flow that the other cluster has accepted.
 struct AcceptedFlow {
     backend: Backend,
-    /// Whether the sidecar of the endpoint has got the header's ClientHello.
-    is_nested: bool,
+    handling: Handling,
     path: FlowPath,
 }
 
@@ -97,7 +96,7 @@ impl AcceptedFlow {
 
         Success {
             backend: self.backend,
-            is_nested: self.is_nested,
+            handling: self.handling,
             retirement,
         }
     }
@@ -128,6 +127,7 @@ pub(super) async fn open(
         source: route.source.as_deref().cloned().unwrap_or(own),
         client: route.client,
         is_http1: route.version == Some(Version::Http1),
+        payload: route.payload,
         cluster: None,
         client_hello: route.client_hello.clone(),
         pod: route.pod.clone(),
@@ -209,7 +209,7 @@ async fn open_nested(
 
     let flow = open_in_best_tunnel(upstream, port, destination, header).await?;
     let mut success = flow.into_success(upstream, destination);
-    if !success.is_nested {
+    if !success.handling.is_nested {
         return match is_end_to_end(upstream, port) {
             true => Err(ConnectError::NotEndToEnd(cluster.clone())),
             false => Ok(success),
@@ -243,7 +243,10 @@ impl From<MultiplexedStream> for Success {
     fn from(multiplexed: MultiplexedStream) -> Self {
         Self {
             backend: Backend::Connection(multiplexed.stream, None),
-            is_nested: true,
+            handling: Handling {
+                is_nested: true,
+                reads_requests: true,
+            },
             retirement: multiplexed.retirement,
         }
     }
@@ -344,16 +347,16 @@ async fn open_in_tunnel(
         return Ok(AcceptedFlow {
             path: flow.path(),
             backend: Backend::Datagrams(DatagramBackend::Tunnel(flow)),
-            is_nested: false,
+            handling: Handling::default(),
         });
     }
 
     let delay = delay.clone();
-    let (flow, is_nested) = tunnel.open_nested(header, move || delay.set()).await?;
+    let (flow, handling) = tunnel.open_with(header, move || delay.set()).await?;
     Ok(AcceptedFlow {
         path: flow.path(),
         backend: Backend::Flow(Box::new(flow)),
-        is_nested,
+        handling,
     })
 }
 

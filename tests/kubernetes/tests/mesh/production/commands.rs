@@ -37,6 +37,8 @@ const COMMANDS: &[(&str, &str, &str)] = &[
         "1 of 1 selected pods",
     ),
     ("tombolo grant list", "", ""),
+    ("tombolo grant set", "", ""),
+    ("tombolo grant clear", "", ""),
     ("tombolo get imports", "", "shop/checkout"),
     ("tombolo get links", "", " up "),
     ("tombolo get exports", "", "shop/checkout"),

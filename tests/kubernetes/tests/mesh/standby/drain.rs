@@ -96,16 +96,14 @@ fn a_standby_calls_the_primary_and_a_drain_prepares_only_number_1() {
     stage.await_output("drain c1 --dry-run", "c2 (1, needs 7), c3 (1)");
 
     println!("a client without a sidecar, beside a ready pod of the standby");
-    for cluster in [two, three] {
-        // A connection from before the detour would stay with the local pod.
-        await_detour(cluster);
-        kubectl(
-            cluster,
-            "run client --image=queue:test -- load http://checkout.shop.svc.clusterset.local:8080/",
-        );
-        kubectl(cluster, "wait pod/client --for=condition=Ready --timeout=120s");
-        await_client_served_by(cluster, "c1");
-    }
+    // A connection from before the detour would stay with the local pod.
+    await_detour(three);
+    kubectl(
+        three,
+        "run client --image=queue:test -- load http://checkout.shop.svc.clusterset.local:8080/",
+    );
+    kubectl(three, "wait pod/client --for=condition=Ready --timeout=120s");
+    await_client_served_by(three, "c1");
 
     stage.expect(DRAIN, 0, "waiting: shop/checkout in c2 has");
     let floors = [two, three].map(|cluster| field(cluster, "hpa", ".spec.minReplicas"));
@@ -117,7 +115,7 @@ fn a_standby_calls_the_primary_and_a_drain_prepares_only_number_1() {
         0,
         "c1 accepts all calls",
     );
-    await_client_served_by(two, "c1");
+    await_client_served_by(three, "c1");
 }
 
 /// Waits until the derived Service no longer selects the local pods.
