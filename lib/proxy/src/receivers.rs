@@ -183,15 +183,15 @@ impl Collector for Receivers {
         }
 
         let help = "Calls of other clusters that were refused at the limit.";
-        let name = "tombolo_remote_calls_refused";
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        let mut family =
+            encoder.encode_descriptor("tombolo_remote_calls_refused", help, None, MetricType::Counter)?;
         for (service, calls) in &refused {
             ConstCounter::new(*calls).encode(family.encode_family(&labels_of(service))?)?;
         }
 
         let help = "The calls of other clusters that may be open in this process. Absent without a limit.";
-        let name = "tombolo_remote_calls_limit";
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        let mut family =
+            encoder.encode_descriptor("tombolo_remote_calls_limit", help, None, MetricType::Gauge)?;
         for (service, limit) in &limits {
             ConstGauge::new(*limit).encode(family.encode_family(&labels_of(service))?)?;
         }

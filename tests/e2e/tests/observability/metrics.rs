@@ -23,7 +23,9 @@ const PROCESSES: [&str; 8] = [
 ];
 
 /// Metrics that appear with an event that this test does not cause. Each has the file that registers it.
-const RARE: [(&str, &str, &str); 10] = [
+const RARE: [(&str, &str, &str); 12] = [
+    ("", "tombolo_remote_calls_refused", "lib/proxy/src/receivers.rs"),
+    ("", "tombolo_remote_calls_limit", "lib/proxy/src/receivers.rs"),
     ("", "tombolo_agent_overflow_calls", "discovery/src/shell/moves.rs"),
     (
         "",

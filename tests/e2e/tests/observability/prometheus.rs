@@ -19,13 +19,14 @@ const PROMETHEUS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 10,
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// These need Kubernetes, an overflow or a refusal. The tests in real clusters and of outages read them.
-const TESTED_ELSEWHERE: [&str; 7] = [
+const TESTED_ELSEWHERE: [&str; 8] = [
     "tombolo_agent_kubernetes_missing_replicas",
     "tombolo_agent_kubernetes_names_resolve",
     "tombolo_agent_kubernetes_policy_unenforced",
     "tombolo_agent_kubernetes_sidecar_lags",
     "tombolo_agent_overflow_calls_total",
     "tombolo_gateway_refusing_targets",
+    "tombolo_remote_calls_refused_total",
     "tombolo_sidecar_refusing_targets",
 ];
 
