@@ -156,13 +156,15 @@ fn a_large_namespace_is_exported_without_repeated_writes() {
     let writes = |label| replica.metric("tombolo_agent_kubernetes_writes", label) as usize;
 
     label(east, Some("clusterset"));
-    // Each wait has its own time limit, and the agent limits its rate of writes.
-    for part in (50..=SERVICES).step_by(50) {
-        east.until("the imports", &true, |east| {
-            let imports = east.list::<ServiceImport>(SHOP, "");
-            imports.iter().filter(|import| import.status.is_some()).count() >= part
-        });
+    let has_all_imports = |east: &Member| {
+        let imports = east.list::<ServiceImport>(SHOP, "");
+        imports.iter().filter(|import| import.status.is_some()).count() == SERVICES
+    };
+    // Each wait has its own time limit. The imports show no progress, because their statuses are written last.
+    for part in (100..=5 * SERVICES).step_by(100) {
+        east.until("further writes", &true, |_| writes("") >= part);
     }
+    east.until("the imports", &true, has_all_imports);
     east.until("an empty queue", &0, |_| {
         replica.metric("tombolo_agent_kubernetes_queued", "") as usize
     });
