@@ -36,7 +36,7 @@ use tombolo_tunnel::{ClientPod, FlowPath, IncomingFlow, Payload, Refusal, when_w
 use self::endpoint_rules::{EndpointRules, FlowCaller, Parties};
 pub use self::refusing_ports::RefusingPort;
 use self::refusing_ports::RefusingPorts;
-use self::remote_calls::{Counted, ReadFlow};
+use self::remote_calls::{CountingUnit, ReadFlow};
 pub use self::requests::IDLE_GRACE;
 use self::requests::Requests;
 use crate::callee::{Callee, PortId};
@@ -358,7 +358,7 @@ impl Gateway {
 
         let counted = self.counted(&client, id, record.info.direction);
         let opened = match client {
-            Client::Tunnel(flow) if counted == Counted::Requests => {
+            Client::Tunnel(flow) if counted == CountingUnit::Requests => {
                 remote_calls::open(&self.upstream, flow, route).await
             }
             Client::Connection(stream) if is_silent => self.open_silent(stream, route, record).await,
@@ -371,12 +371,12 @@ impl Gateway {
     }
 
     /// What counts against the limit for the calls of other clusters.
-    fn counted(&self, client: &Client, id: &PortId, direction: Direction) -> Counted {
+    fn counted(&self, client: &Client, id: &PortId, direction: Direction) -> CountingUnit {
         match (client, direction, self.upstream.process.snapshots.current()) {
             (Client::Tunnel(flow), Direction::Inbound, Some(snapshot)) => {
                 remote_calls::counted(&snapshot, id, flow.header().payload)
             }
-            _ => Counted::Nothing,
+            _ => CountingUnit::Nothing,
         }
     }
 
@@ -387,7 +387,7 @@ impl Gateway {
         id: &PortId,
         direction: Direction,
     ) -> Result<Option<RemoteCall>, FlowError> {
-        if self.counted(client, id, direction) != Counted::Connections {
+        if self.counted(client, id, direction) != CountingUnit::Connections {
             return Ok(None);
         }
 
@@ -461,7 +461,7 @@ impl Gateway {
             let snapshot = self.upstream.process.snapshots.current()?;
             let attempt = backends::of_pod(&snapshot, Side::Export, id, &target)?;
             let is_read = attempt.security() == Security::Plain
-                && remote_calls::counted(&snapshot, id, payload) == Counted::Requests;
+                && remote_calls::counted(&snapshot, id, payload) == CountingUnit::Requests;
             Some((attempt, is_read))
         };
         let first = attempt();

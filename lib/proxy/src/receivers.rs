@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tombolo_clusterset::balance::limited::{is_limited, pods_of_gateway};
 use tombolo_clusterset::balance::moves::{Cause, Move, MovedCalls};
-use tombolo_clusterset::balance::receiver::{Admitted, Receiver};
+use tombolo_clusterset::balance::receiver::{Receiver, Ticket};
 use tombolo_clusterset::balance::served::ServedCalls;
 use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
@@ -42,7 +42,7 @@ struct Port {
 #[derive(Debug)]
 pub(crate) struct RemoteCall {
     port: Arc<Mutex<Port>>,
-    admitted: Option<Admitted>,
+    admitted: Option<Ticket>,
     began: Instant,
 }
 

@@ -91,7 +91,7 @@ struct Try {
 #[derive(Clone, Copy)]
 enum Passage {
     Uncounted,
-    Admitted(RemoteCall),
+    Ticket(RemoteCall),
     /// No other cluster could take it either.
     Refused,
 }
@@ -233,7 +233,7 @@ impl<'s> Simulation<'s> {
                 return (pod, Passage::Uncounted);
             }
             if let Some(call) = self.limits[pod.cluster].admit(pod.number, self.made.len(), now) {
-                return (pod, Passage::Admitted(call));
+                return (pod, Passage::Ticket(call));
             }
 
             refusals.clusters.push(IDS[pod.cluster].clone());
@@ -340,7 +340,7 @@ impl<'s> Simulation<'s> {
         if let Some(proxy) = proxy.filter(|_| !is_refused) {
             self.proxies[proxy].finish(pod, result, now);
         }
-        if let Passage::Admitted(remote) = passage {
+        if let Passage::Ticket(remote) = passage {
             // A client's leaving reaches the receiver as late as its call did.
             let way = if result.end == CallEnd::Abandoned {
                 0.0

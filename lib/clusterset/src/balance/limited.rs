@@ -30,8 +30,9 @@ pub fn is_limited(export: &LocalExport, port: &ServicePort) -> bool {
     }
 }
 
-/// The ready pods of `port` that one gateway of this cluster stands for. Pods with a sidecar limit their requests themselves, so they
-/// count only if there are no others.
+/// The ready pods of `port`, divided by the gateways of this cluster. For example, six pods and two gateways give 3.
+///
+/// Pods with a sidecar limit their requests themselves, so they count only if there are no others.
 #[must_use]
 pub fn pods_of_gateway(snapshot: &Snapshot, export: &LocalExport, port: &ServicePort) -> f64 {
     // A pod of a dual-stack Service has an endpoint in each family.
@@ -39,7 +40,8 @@ pub fn pods_of_gateway(snapshot: &Snapshot, export: &LocalExport, port: &Service
     let slices = export.slices.iter();
     let slices = slices.filter(|slice| family.is_none_or(|family| slice.family == *family));
 
-    let (mut ready, mut plain) = (0_u32, 0_u32);
+    let mut ready = 0_u32;
+    let mut plain = 0_u32;
     for (endpoint, number) in slices.flat_map(|slice| port.endpoints_in(slice)) {
         if endpoint.readiness == Readiness::Ready {
             ready += 1;

@@ -71,7 +71,7 @@ const LEVELS: usize = 16;
 #[derive(Debug, Clone)]
 pub struct Receiver {
     open: u32,
-    /// The ready pods that this process stands for.
+    /// The number of ready pods whose calls this process limits.
     pods: f64,
     cap_per_pod: Option<f64>,
     /// The fraction of a cap is a place that is in use for that part of the time. This is its use beyond that part, in seconds. At
@@ -90,7 +90,7 @@ pub struct Receiver {
 
 /// An open call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Admitted {
+pub struct Ticket {
     load: u32,
     is_probe: bool,
 }
@@ -127,8 +127,8 @@ impl Default for Receiver {
 }
 
 impl Receiver {
-    /// Sets the stated cap, and the `pods` that this process stands for: 1 for a sidecar, and its share of the ready pods for a
-    /// gateway. The adaptive limit follows the pods too.
+    /// Sets the stated cap and the number of `pods`. A sidecar has one pod, and a gateway has its share of the ready pods.
+    /// Both limits grow with that number.
     pub fn configure(&mut self, cap_per_pod: Option<f64>, pods: f64) {
         self.adaptive_limit = (self.adaptive_limit * pods / self.pods).max(1.0);
         self.cap_per_pod = cap_per_pod;
@@ -143,7 +143,7 @@ impl Receiver {
     }
 
     /// Opens a call. None: it must be refused.
-    pub fn admit(&mut self, now: Instant) -> Option<Admitted> {
+    pub fn admit(&mut self, now: Instant) -> Option<Ticket> {
         self.settle(now);
         if self
             .needed
@@ -167,11 +167,11 @@ impl Receiver {
 
         self.open = load;
         self.last_admission = Some(now);
-        Some(Admitted { load, is_probe })
+        Some(Ticket { load, is_probe })
     }
 
     /// The response to `call` has begun, or the call has ended without one.
-    pub fn finish(&mut self, call: Admitted, result: CallResult, now: Instant) {
+    pub fn finish(&mut self, call: Ticket, result: CallResult, now: Instant) {
         self.settle(now);
         self.open -= 1;
 
@@ -200,8 +200,8 @@ impl Receiver {
         Some(self.cap_per_pod? * self.pods)
     }
 
-    fn learn(&mut self, call: Admitted, result: CallResult, now: Instant) {
-        let Admitted { load, is_probe } = call;
+    fn learn(&mut self, call: Ticket, result: CallResult, now: Instant) {
+        let Ticket { load, is_probe } = call;
         let is_answer = !result.end.is_timeout();
         if is_answer && matches!(result.end.class(), CallClass::Failure | CallClass::RateLimit) {
             return;

@@ -34,7 +34,7 @@ use crate::upstream::{BackendConnection, Route, Upstream};
 
 /// What counts against the limit of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Counted {
+pub(super) enum CountingUnit {
     Nothing,
     Connections,
     Requests,
@@ -57,21 +57,21 @@ struct RequestHandler {
 }
 
 /// What counts of a flow with `payload` to the exported port `id`.
-pub(super) fn counted(snapshot: &Snapshot, id: &PortId, payload: Payload) -> Counted {
+pub(super) fn counted(snapshot: &Snapshot, id: &PortId, payload: Payload) -> CountingUnit {
     let limited = id
         .find_export(snapshot)
         .filter(|(export, port)| is_limited(export, port));
     let Some((export, port)) = limited.filter(|_| id.protocol == Protocol::Tcp) else {
-        return Counted::Nothing;
+        return CountingUnit::Nothing;
     };
 
     match payload {
-        Payload::Http1 | Payload::Http2 => Counted::Requests,
-        Payload::Unknown => Counted::Nothing,
-        Payload::Bytes if export.remote_calls.cap_per_pod().is_none() => Counted::Nothing,
+        Payload::Http1 | Payload::Http2 => CountingUnit::Requests,
+        Payload::Unknown => CountingUnit::Nothing,
+        Payload::Bytes if export.remote_calls.cap_per_pod().is_none() => CountingUnit::Nothing,
         // The idle connections of a pool are no load.
-        Payload::Bytes if app_protocol(port) == AppProtocol::Http => Counted::Requests,
-        Payload::Bytes => Counted::Connections,
+        Payload::Bytes if app_protocol(port) == AppProtocol::Http => CountingUnit::Requests,
+        Payload::Bytes => CountingUnit::Connections,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use tombolo_clusterset::balance::receiver::{Admitted, Receiver};
+use tombolo_clusterset::balance::receiver::{Receiver, Ticket};
 use tombolo_clusterset::model::call_result::CallResult;
 
 use crate::scenario::Receivers;
@@ -17,7 +17,7 @@ pub(super) struct Limits {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RemoteCall {
     limit: usize,
-    admitted: Admitted,
+    admitted: Ticket,
 }
 
 impl Limits {

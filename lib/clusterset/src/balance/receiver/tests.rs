@@ -125,7 +125,7 @@ fn a_cap_is_the_mean_of_the_open_calls_under_any_load() {
             end: CallEnd::SUCCESS,
             wait: Duration::from_millis(100),
         };
-        let mut open: Vec<(Instant, Admitted)> = Vec::new();
+        let mut open: Vec<(Instant, Ticket)> = Vec::new();
         let mut sum = 0;
 
         for now in (0..100_000).map(|ms| start + Duration::from_millis(ms)) {
