@@ -12,7 +12,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tombolo_clusterset::balance::moves::{
-    Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, further_warning, refusal_warning, warning_start,
+    Cause, MOVES_MAX, Move, MovedCalls, RecentCalls, dead_warning_start, further_warning, refusal_warning,
+    warning_start,
 };
 use tombolo_clusterset::model::policy::FAILBACK_ANNOTATION;
 use tombolo_clusterset::model::remote_calls::REMOTE_CALLS_ANNOTATION;
@@ -89,6 +90,15 @@ impl MoveReports {
             .iter()
             .filter(|(_, count)| count.published.are_notable())
             .collect();
+        // A quiet caller adds nothing to the moves of a busy one.
+        let left: BTreeSet<_> = notable
+            .iter()
+            .filter(|(moved, _)| moved.cause == Cause::Overflow)
+            .map(|(moved, _)| (&moved.service, &moved.from))
+            .collect();
+        notable.retain(|(moved, _)| {
+            moved.cause != Cause::Dead || !left.contains(&(&moved.service, &moved.from))
+        });
         notable.sort_by_key(|(moved, count)| urgency(moved, count));
         let notable = || notable.iter().copied();
 
@@ -113,15 +123,20 @@ impl MoveReports {
     }
 }
 
-/// The lowest value comes first: refusals, and then the service that serves least in the cluster that calls leave.
-fn urgency(moved: &Move, count: &Count) -> (bool, u64) {
+/// The lowest value comes first: refusals, dead clusters without calls, and then the service that serves least in the cluster that
+/// calls leave.
+fn urgency(moved: &Move, count: &Count) -> (bool, bool, u64) {
     let success_percent = match count.published.recent {
         // A dead cluster gets few probes.
         Some(recent) => recent.from.percent().unwrap_or(0),
         None => u64::MAX,
     };
 
-    (moved.cause != Cause::Refusal, success_percent)
+    (
+        moved.cause != Cause::Refusal,
+        moved.cause != Cause::Dead,
+        success_percent,
+    )
 }
 
 impl Collector for MoveReports {
@@ -207,6 +222,16 @@ fn warning(moved: &Move, count: &Count) -> ClusterProblem {
                 advice: format!(
                     "add pods in {from}, or set `{REMOTE_CALLS_ANNOTATION}` of its ServiceExport to two thirds of a pod's workers"
                 ),
+                is_warning: true,
+            };
+        }
+        Cause::Dead => {
+            return ClusterProblem {
+                message: format!(
+                    "{} {from}, and a caller sends it almost none now",
+                    dead_warning_start(service)
+                ),
+                advice: "check its pods first: services that call it may fail only because of it".to_owned(),
                 is_warning: true,
             };
         }
@@ -394,6 +419,48 @@ mod tests {
         };
         assert_eq!(warnings.len(), WARNINGS_MAX + 1);
         assert!(names.iter().all(|name| is_named(name)) && !is_named("shop/s"));
+    }
+
+    #[test]
+    fn the_last_service_of_a_hanging_chain_comes_first() {
+        let leaving = Move {
+            service: key("shop/a"),
+            from: cluster("east"),
+            to: cluster("west"),
+            cause: Cause::Overflow,
+        };
+        let dead = |name| Move {
+            service: key(name),
+            to: cluster("east"),
+            cause: Cause::Dead,
+            ..leaving.clone()
+        };
+        let moved = MovedCalls {
+            new: 90,
+            recent: Some(recent(90)),
+        };
+        let none = MovedCalls::default();
+        let sent = moves_report(
+            [
+                (&leaving, &moved),
+                (&dead("shop/a"), &none),
+                (&dead("shop/z"), &none),
+            ]
+            .into_iter(),
+        );
+        assert_eq!(
+            sent.moves.len(),
+            1,
+            "earlier agents would take the others for a failover"
+        );
+
+        let reports = MoveReports::default();
+        reports.add(reported_moves(&sent).unwrap());
+        let warnings = reports.next_publication().1;
+
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert!(is_warning_about(&warnings[0].message, "shop/z"), "{warnings:?}");
+        assert!(is_warning_about(&warnings[1].message, "shop/a"), "{warnings:?}");
     }
 
     #[test]

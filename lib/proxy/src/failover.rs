@@ -109,8 +109,24 @@ impl PortFailover {
         self.moves.on_move();
     }
 
-    /// The moves of recent calls.
+    /// The moves of recent calls, and the dead clusters that these do not show.
     pub(crate) fn report(&self, now: Instant) -> Vec<(Move, MovedCalls)> {
-        self.memory.lock().served.report(&self.service, now)
+        let memory = &mut *self.memory.lock();
+        let mut moves = memory.served.report(&self.service, now);
+
+        for cluster in memory.rule.dead_clusters(now) {
+            let is_shown =
+                |(moved, calls): &(Move, MovedCalls)| moved.from == *cluster && calls.are_notable();
+            if !moves.iter().any(is_shown) {
+                let dead = Move {
+                    service: self.service.clone(),
+                    from: cluster.clone(),
+                    to: cluster.clone(),
+                    cause: Cause::Dead,
+                };
+                moves.push((dead, MovedCalls::default()));
+            }
+        }
+        moves
     }
 }

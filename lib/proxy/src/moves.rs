@@ -100,14 +100,22 @@ fn log_changes(before: &BTreeSet<Move>, moves: &BTreeMap<Move, MovedCalls>) -> B
             to,
             cause,
         } = moved;
-        if *cause == Cause::Refusal && !before.contains(moved) {
-            tracing::warn!(%service, cluster = %from, "a cluster refuses calls of other clusters at its limit");
-        } else if !before.contains(moved) {
-            let from_success_percent = calls.recent.and_then(|recent| recent.from.percent());
-            let to_success_percent = calls.recent.and_then(|recent| recent.to.percent());
-            tracing::info!(%service, %from, %to, ?cause, from_success_percent, to_success_percent, "calls begin to leave a cluster");
-        }
         notable.insert(moved.clone());
+        if before.contains(moved) {
+            continue;
+        }
+
+        match cause {
+            Cause::Refusal => {
+                tracing::warn!(%service, cluster = %from, "a cluster refuses calls of other clusters at its limit");
+            }
+            Cause::Dead => tracing::info!(%service, cluster = %from, "a cluster has failed the last calls"),
+            _ => {
+                let from_success_percent = calls.recent.and_then(|recent| recent.from.percent());
+                let to_success_percent = calls.recent.and_then(|recent| recent.to.percent());
+                tracing::info!(%service, %from, %to, ?cause, from_success_percent, to_success_percent, "calls begin to leave a cluster");
+            }
+        }
     }
 
     for Move {
@@ -117,17 +125,24 @@ fn log_changes(before: &BTreeSet<Move>, moves: &BTreeMap<Move, MovedCalls>) -> B
         cause,
     } in before.difference(&notable)
     {
-        if *cause == Cause::Refusal {
-            tracing::info!(%service, cluster = %from, "a cluster no longer refuses calls of other clusters");
-        } else {
-            tracing::info!(%service, %from, %to, ?cause, "calls no longer leave a cluster");
+        match cause {
+            Cause::Refusal => {
+                tracing::info!(%service, cluster = %from, "a cluster no longer refuses calls of other clusters");
+            }
+            // The cluster has answered, calls move, or no call has come for long. So there is nothing new to say.
+            Cause::Dead => {}
+            _ => tracing::info!(%service, %from, %to, ?cause, "calls no longer leave a cluster"),
         }
     }
     notable
 }
 
 async fn send(agent: &AgentConnection, moves: &BTreeMap<Move, MovedCalls>) {
-    let report = moves_report(moves.iter().filter(|(_, calls)| calls.new > 0).take(MOVES_MAX));
+    // A dead cluster is news although no call has moved.
+    let news = moves
+        .iter()
+        .filter(|(moved, calls)| calls.new > 0 || moved.cause == Cause::Dead);
+    let report = moves_report(news.take(MOVES_MAX));
     if report == Default::default() {
         return;
     }

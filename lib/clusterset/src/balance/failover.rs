@@ -174,6 +174,14 @@ impl Failover {
         Some(&best.place.cluster)
     }
 
+    /// The planned clusters that are dead and worse. A cluster is left out when no call has probed it for a minute after its pause.
+    pub fn dead_clusters(&self, now: Instant) -> impl Iterator<Item = &ClusterId> {
+        self.clusters
+            .iter()
+            .filter(move |one| one.paused_until.is_some_and(|until| now < until + PAUSE_MAX))
+            .map(|one| &one.place.cluster)
+    }
+
     /// A call to `cluster` is open from `now` on.
     pub fn begin(&mut self, cluster: &ClusterId, now: Instant) {
         if let Some(at) = self.position(cluster) {

@@ -40,6 +40,10 @@ pub enum Cause {
     OpenConnections,
     /// The cluster `from` [refuses](crate::balance::receiver) them. `to` is the cluster that reports it, which can be the same.
     Refusal,
+    /// The cluster `from` is [dead](crate::balance::failover), and too few calls arrive to show a move. `to` is the same cluster.
+    ///
+    /// That happens to the last service of a chain when it hangs. Its callers then fail too, so calls leave before they reach it.
+    Dead,
 }
 
 /// The calls that have taken one [`Move`].
@@ -47,7 +51,7 @@ pub enum Cause {
 pub struct MovedCalls {
     /// Those since the last report.
     pub new: u64,
-    /// None for [`Cause::Unreachable`] and [`Cause::OpenConnections`], and from callers before release 0.6.
+    /// None for [`Cause::Unreachable`], [`Cause::OpenConnections`] and [`Cause::Dead`], and from callers before release 0.6.
     pub recent: Option<RecentCalls>,
 }
 
@@ -142,6 +146,12 @@ pub fn warning_start(service: &impl std::fmt::Display) -> String {
     format!("calls to {service} move to")
 }
 
+/// How an agent's warning about a dead cluster of `service` begins.
+#[must_use]
+pub fn dead_warning_start(service: &impl std::fmt::Display) -> String {
+    format!("the last calls to {service} have failed in")
+}
+
 /// An agent's warning that the cluster `moved.from` refuses `percent` of some calls.
 #[must_use]
 pub fn refusal_warning(moved: &Move, percent: u64) -> String {
@@ -170,11 +180,15 @@ pub fn further_warning<'s>(services: impl ExactSizeIterator<Item = &'s ServiceKe
     format!("calls to {count} {FURTHER}{}", names.join(", "))
 }
 
-/// Whether an agent's `warning` says that calls to `service` move, or are refused.
+/// Whether an agent's `warning` says that calls to `service` move, fail or are refused.
 #[must_use]
 pub fn is_warning_about(warning: &str, service: &str) -> bool {
     match warning.split_once(FURTHER) {
         Some((_, names)) => names.split(", ").any(|name| name == service),
-        None => warning.starts_with(&warning_start(&service)) || refused_service(warning) == Some(service),
+        None => {
+            warning.starts_with(&warning_start(&service))
+                || warning.starts_with(&dead_warning_start(&service))
+                || refused_service(warning) == Some(service)
+        }
     }
 }

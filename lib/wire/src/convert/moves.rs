@@ -14,6 +14,7 @@ pub fn moves_report<'m>(moves: impl Iterator<Item = (&'m Move, &'m MovedCalls)>)
         let list = match moved.cause {
             Cause::OpenConnections => &mut report.open_connections,
             Cause::Refusal => &mut report.refusals,
+            Cause::Dead => &mut report.dead_clusters,
             Cause::Overflow | Cause::Ejection | Cause::Unreachable => &mut report.moves,
         };
         list.push(move_message(moved, calls));
@@ -45,22 +46,19 @@ fn move_message(moved: &Move, calls: &MovedCalls) -> v1::Move {
 /// # Errors
 /// A name is invalid, or there are too many.
 pub fn reported_moves(report: &v1::CallerReport) -> Result<Vec<(Move, MovedCalls)>, InvalidField> {
-    check_count(
-        "moves",
-        report.moves.len() + report.open_connections.len() + report.refusals.len(),
-        MOVES_MAX,
-    )?;
+    let others = [
+        (&report.open_connections, Cause::OpenConnections),
+        (&report.refusals, Cause::Refusal),
+        (&report.dead_clusters, Cause::Dead),
+    ];
+    let count = report.moves.len() + others.iter().map(|(list, _)| list.len()).sum::<usize>();
+    check_count("moves", count, MOVES_MAX)?;
 
     let moves = report.moves.iter().map(|sent| parse_move(sent, cause_of(sent)));
-    let open = report
-        .open_connections
-        .iter()
-        .map(|sent| parse_move(sent, Cause::OpenConnections));
-    let refusals = report
-        .refusals
-        .iter()
-        .map(|sent| parse_move(sent, Cause::Refusal));
-    moves.chain(open).chain(refusals).collect()
+    let others = others
+        .into_iter()
+        .flat_map(|(list, cause)| list.iter().map(move |sent| parse_move(sent, cause)));
+    moves.chain(others).collect()
 }
 
 fn cause_of(sent: &v1::Move) -> Cause {

@@ -266,3 +266,16 @@ fn open_calls_are_counted_while_their_cluster_is_away() {
     assert_eq!(failover.clusters[2].open, 1);
     assert_eq!(failover.open_elsewhere, []);
 }
+
+#[test]
+fn a_dead_cluster_is_named_until_it_answers_or_the_knowledge_is_old() {
+    let dead_at = |caller: &Caller, now| caller.failover.dead_clusters(now).cloned().collect::<Vec<_>>();
+    let mut caller = Caller::new(places());
+
+    caller.call([TimedOut, OK, OK]);
+    assert_eq!(dead_at(&caller, caller.now + PAUSE_MAX / 2), [id("east")]);
+    assert_eq!(dead_at(&caller, caller.now + 2 * PAUSE_MAX), []);
+
+    caller.call([OK, OK, OK]);
+    assert_eq!(dead_at(&caller, caller.now), []);
+}
