@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tombolo_clusterset::model::settings::Settings;
 use tombolo_clusterset::model::steering::{ClusterLabels, Cost};
 use tombolo_clusterset::operations::drain::Schedule;
 use tombolo_clusterset::operations::evidence::StepTally;
@@ -291,6 +292,8 @@ pub enum Command {
         namespace: Namespace,
         label: Option<String>,
     },
+    /// Changes all of these settings, or none.
+    Apply(Settings),
     /// Advances the replicated clock and removes expired items.
     Tick,
     /// Sets the replicated clock to the leader's wall clock, and moves all deadlines with it.

@@ -7,7 +7,8 @@
 //!   (what members report to operators), [`silent_brokers`] (which
 //!   followers do not answer the leader), [`follower`] (what a follower knows about its leader), [`group_clock`] (the time of
 //!   entries), [`succession`] (when a leader hands over), [`raft_membership`] (how brokers enter and leave Raft),
-//!   [`attempts`] (when a proposal is repeated), [`samples`] (recent durations), [`limits`] (all limits).
+//!   [`attempts`] (when a proposal is repeated), [`settings_plan`] (what `apply` would change),
+//!   [`samples`] (recent durations), [`limits`] (all limits).
 //! - `shell`: Raft and its storage, the gRPC services, the broker's own identity, and [`run`], which connects them.
 //!
 //! Any broker accepts a write and forwards it to the leader. The write is acknowledged after it is committed and
@@ -29,6 +30,7 @@ pub mod publishing;
 pub mod raft_membership;
 pub mod samples;
 pub mod send_rate;
+pub mod settings_plan;
 pub mod shell;
 pub mod silent_brokers;
 pub mod state;

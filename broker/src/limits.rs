@@ -24,6 +24,12 @@ pub const TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 pub const TOKEN_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Grants: two for each service.
 pub const GRANTS_MAX: usize = 20_000;
+/// Grants for all exporters: two for each service, because a grant outlasts its service.
+pub const SERVICE_GRANTS_MAX: usize = 20_000;
+/// Clusters that settings have named, members or not.
+pub const DECLARED_CLUSTERS_MAX: usize = 1_000;
+/// Join hashes that were ever applied. Each cluster can be rebuilt 400 times. A hash takes 8 bytes of the state.
+pub const JOIN_HASHES_MAX: usize = 100_000;
 /// Reserved namespaces: as many as there can be services.
 pub const RESERVATIONS_MAX: usize = 10_000;
 /// Confined namespaces. Each new watch stream gets all of them.

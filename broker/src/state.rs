@@ -7,6 +7,7 @@
 mod brokers;
 mod clock;
 mod compat;
+mod declared;
 mod drains;
 mod drill_guard;
 mod drills;
@@ -18,10 +19,11 @@ mod members;
 mod operators;
 pub mod refusal;
 mod residency;
+mod settings;
 mod tokens;
 mod trust;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tombolo_clusterset::model::policy::Grants;
@@ -30,6 +32,7 @@ use tombolo_clusterset::{ClusterId, DrillId, Label, Namespace, ServiceKey};
 use tombolo_trust::{OperatorName, TokenId};
 
 pub use brokers::Brokers;
+pub use declared::DeclaredCluster;
 pub use drills::{Drills, FinishedDrill, RunningDrill};
 pub use exports::StoredExport;
 pub use external::{ExternalRefusal, ExternalTrust};
@@ -55,6 +58,8 @@ pub enum EntryKey {
     Export(ServiceKey, ClusterId),
     /// The clusters that may import a service from a cluster.
     Grant(ServiceKey, ClusterId),
+    /// The clusters that may import a service from any cluster. Each member gets it as a grant for its own export.
+    ServiceGrant(ServiceKey),
     /// The clusters that may export from a namespace.
     Reservation(Namespace),
     /// The label by which a namespace is confined.
@@ -93,6 +98,12 @@ pub struct State {
     pub tokens: BTreeMap<TokenId, TokenRecord>,
     /// Explicit grants, and reservations. See [`State::may_import`].
     pub grants: Grants,
+    /// The clusters that may import each service, whichever cluster exports it.
+    pub service_grants: BTreeMap<ServiceKey, BTreeSet<ClusterId>>,
+    /// The clusters that settings have named.
+    pub declared: BTreeMap<ClusterId, DeclaredCluster>,
+    /// Every join hash that was ever applied.
+    pub join_hashes: BTreeSet<TokenId>,
     /// The label by which each namespace is confined.
     pub confined: BTreeMap<Namespace, String>,
     /// The last drain of each member. At most one runs.
@@ -123,7 +134,7 @@ struct Entry<'a> {
     /// Clock of the broker that wrote the entry. Clocks of members are compared with it. The replicated clock is
     /// unsuitable, because it keeps the latest time of any past leader until it is corrected.
     unix_ms: u64,
-    changed: std::collections::BTreeSet<EntryKey>,
+    changed: BTreeSet<EntryKey>,
 }
 
 /// Applies the log entry at `index`.
@@ -134,7 +145,7 @@ pub fn apply(state: &mut State, index: u64, batch: Batch) -> ApplyResult {
         state,
         index,
         unix_ms: batch.unix_ms,
-        changed: std::collections::BTreeSet::new(),
+        changed: BTreeSet::new(),
     };
     entry.expire();
     let verdicts = batch
@@ -175,7 +186,8 @@ impl Entry<'_> {
                 joined,
                 issued,
             } => self.renew(&cluster, joined, issued),
-            Command::Leave { cluster } | Command::Evict { cluster } => self.remove_member(&cluster),
+            Command::Leave { cluster } => self.remove_member(&cluster),
+            Command::Evict { cluster } => self.evict(&cluster),
             Command::InStream {
                 cluster,
                 position,
@@ -233,6 +245,7 @@ impl Entry<'_> {
             Command::ReportDrain { cluster, report } => self.report_drain(cluster, &report),
             Command::SetCluster { cluster, change } => self.set_cluster(cluster, change),
             Command::Confine { namespace, label } => self.confine(namespace, label),
+            Command::Apply(settings) => self.apply_settings(&settings),
             Command::Tick => Ok(Reply::Done),
             Command::CorrectClock { to_ms } => self.correct_clock(to_ms),
         }

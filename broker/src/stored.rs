@@ -9,6 +9,7 @@ mod format;
 mod messages;
 mod outcome;
 mod records;
+mod settings;
 mod state;
 mod steering;
 

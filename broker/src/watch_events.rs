@@ -26,10 +26,10 @@ pub enum EntryValue {
 }
 
 impl EntryValue {
-    /// The current value of `key`.
+    /// The current value of `key` for the member `watcher`, or for an operator. None if that does not get the entry.
     #[must_use]
-    pub fn of(state: &State, key: &EntryKey) -> Self {
-        match key {
+    pub fn of(state: &State, key: &EntryKey, watcher: Option<&ClusterId>) -> Option<Self> {
+        Some(match key {
             EntryKey::Export(service, cluster) => match state.export(service, cluster) {
                 Some(offered) => Self::Export(Arc::clone(offered)),
                 None => Self::Deleted(Key::Export(export_key(service, cluster))),
@@ -38,14 +38,13 @@ impl EntryValue {
                 Some(member) => Self::other(member_entry(member)),
                 None => Self::Deleted(Key::Member(cluster.to_string())),
             },
-            EntryKey::Grant(service, exporter) => match state.importers(service, exporter) {
-                Some(importers) => Self::other(Entry::Grant(v1::Grant {
-                    key: Some(service.into()),
-                    exporter: exporter.to_string(),
-                    importers: importers.iter().map(ToString::to_string).collect(),
-                })),
-                None => Self::Deleted(Key::Grant(export_key(service, exporter))),
-            },
+            EntryKey::Grant(service, exporter) if watcher != Some(exporter) => {
+                Self::grant(service, exporter, state.importers(service, exporter))
+            }
+            EntryKey::Grant(service, _) | EntryKey::ServiceGrant(service) => {
+                let own = watcher?;
+                Self::grant(service, own, state.own_importers(service, own))
+            }
             EntryKey::Reservation(namespace) => match state.grants.reserved.get(namespace) {
                 Some(clusters) => Self::other(Entry::Reservation(v1::Reservation {
                     namespace: namespace.to_string(),
@@ -80,6 +79,17 @@ impl EntryValue {
                 names: broker_names(state),
                 removed: state.brokers.retired.iter().copied().collect(),
             })),
+        })
+    }
+
+    fn grant(service: &ServiceKey, exporter: &ClusterId, importers: Option<BTreeSet<ClusterId>>) -> Self {
+        match importers {
+            Some(importers) => Self::other(Entry::Grant(v1::Grant {
+                key: Some(service.into()),
+                exporter: exporter.to_string(),
+                importers: importers.iter().map(ToString::to_string).collect(),
+            })),
+            None => Self::Deleted(Key::Grant(export_key(service, exporter))),
         }
     }
 
@@ -130,7 +140,7 @@ pub fn member_entry(member: &Member) -> Entry {
     })
 }
 
-fn export_key(service: &ServiceKey, cluster: &ClusterId) -> v1::ExportKey {
+pub(crate) fn export_key(service: &ServiceKey, cluster: &ClusterId) -> v1::ExportKey {
     v1::ExportKey {
         service: Some(service.into()),
         cluster: cluster.to_string(),
@@ -172,7 +182,7 @@ pub fn all_keys(state: &State) -> BTreeSet<EntryKey> {
         .keys()
         .cloned()
         .map(|(key, by)| EntryKey::Grant(key, by));
-    let derived = state.grant_keys(|namespace| state.confined.contains_key(namespace));
+    let derived = state.grant_keys(|key| state.derives_grants(key));
     let confinements = state.confined.keys().cloned().map(EntryKey::Confinement);
     let reservations = state.grants.reserved.keys().cloned().map(EntryKey::Reservation);
     let drill = state

@@ -52,6 +52,20 @@ pub(crate) struct Args {
     pub(crate) command: Command,
 }
 
+impl Args {
+    /// Refuses what the parser cannot: an output format that the command does not have.
+    pub(crate) fn checked(self) -> Result<Self, clap::Error> {
+        let has_yaml =
+            matches!(&self.command, Command::Get(get) if matches!(get.command, Some(GetCommand::Settings)));
+
+        if self.target.output == Format::Yaml && !has_yaml {
+            let message = "only `tombolo get settings` prints YAML; use --output table or json\n";
+            return Err(clap::Error::raw(clap::error::ErrorKind::InvalidValue, message));
+        }
+        Ok(self)
+    }
+}
+
 /// Which clusterset a command talks to.
 #[derive(Debug, Clone, ClapArgs)]
 pub(crate) struct Target {
@@ -87,6 +101,9 @@ impl Target {
 pub(crate) enum Format {
     Table,
     Json,
+    // Only `get settings` has it.
+    #[value(hide = true)]
+    Yaml,
 }
 
 #[derive(Debug, Subcommand)]
@@ -178,6 +195,16 @@ pub(crate) enum Command {
         /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
+    },
+    /// Apply a file with the settings of clusters, namespaces and services. It makes all changes or none. What the
+    /// file omits stays as it is
+    Apply {
+        /// The file, or - for standard input. `tombolo get settings` prints one
+        #[arg(short, long, value_name = "FILE")]
+        file: PathBuf,
+        /// Only show what would change. A read-only operator may do this
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Control which clusters may import and export services
     #[command(subcommand)]

@@ -5,6 +5,7 @@ mod args;
 mod commands;
 mod finding;
 mod help;
+mod input;
 mod interrupt;
 mod layout;
 mod local;
@@ -14,6 +15,7 @@ mod pod_dns;
 mod policies;
 mod roles;
 mod sample;
+mod settings;
 mod site;
 
 use std::process::ExitCode;
@@ -33,8 +35,8 @@ fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     disable_huge_pages();
 
-    let args =
-        args::Args::try_parse().unwrap_or_else(|error| help::complete(error, std::env::args_os()).exit());
+    let parsed = args::Args::try_parse().and_then(args::Args::checked);
+    let args = parsed.unwrap_or_else(|error| help::complete(error, std::env::args_os()).exit());
     if cfg!(target_os = "linux") {
         raise_file_limit();
     }

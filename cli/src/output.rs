@@ -163,7 +163,7 @@ pub(crate) fn print<T: Serialize>(
 ) -> anyhow::Result<()> {
     match format {
         Format::Json => print_line(&json(kind, value)?),
-        Format::Table => print_line(&table(value)),
+        Format::Table | Format::Yaml => print_line(&table(value)),
     }
 }
 

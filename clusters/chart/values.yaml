@@ -140,8 +140,11 @@ resources:
   # Set the limits if namespaces have a ResourceQuota on limits, and no LimitRange with defaults.
   sidecar: { cpu: 10m, memory: 32Mi, cpuLimit: "", memoryLimit: "" }
 
-# What the Secret `tombolo-join` holds. Without a token there is no Secret: make it by hand, and keep it out of git.
+# How the cluster joins: with `root` and a secret of its own, or with a token. Without either, make the Secret `tombolo-join` by hand.
 join:
+  # TRUST_DOMAIN:FINGERPRINT, as `tombolo ca status` prints it. It is public. The cluster joins once the settings have its `joinHash`.
+  root: ""
+  # It goes into the Secret `tombolo-join`. Keep it out of git.
   token: ""
   # IP:PORT of brokers.
   brokers: []

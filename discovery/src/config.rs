@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_daemon::address::HostPort;
+use tombolo_trust::PinnedRoot;
 use tombolo_wire::local::{ClusterSite, FileLayout};
 
 /// `[agent]`.
@@ -71,6 +72,28 @@ pub struct KubernetesSection {
     pub node_mode: bool,
     /// Taints and conditions that announce the end of a node. Default: those of AWS, Karpenter, GKE and AKS.
     pub node_notices: Vec<String>,
+    /// The clusterset to join with a secret of the cluster. Default: none; a join needs a token.
+    pub join: Option<JoinSection>,
+}
+
+/// `[agent.kubernetes.join]`. All of it is public.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JoinSection {
+    /// What the brokers must present.
+    #[serde(deserialize_with = "pinned_root")]
+    pub root: PinnedRoot,
+    /// Brokers to try, in this order.
+    pub brokers: Vec<HostPort>,
+    /// Whether to replace a member with the same id.
+    #[serde(default)]
+    pub replace: bool,
+}
+
+fn pinned_root<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PinnedRoot, D::Error> {
+    String::deserialize(deserializer)?
+        .parse()
+        .map_err(serde::de::Error::custom)
 }
 
 impl Default for KubernetesSection {
@@ -85,6 +108,7 @@ impl Default for KubernetesSection {
             check_dns: true,
             istio_kinds: false,
             node_mode: false,
+            join: None,
             node_notices: [
                 "aws-node-termination-handler/spot-itn",
                 "aws-node-termination-handler/asg-lifecycle-termination",

@@ -60,6 +60,6 @@ pub use platform::{
     RequiredAddresses, View,
 };
 pub use shell::error::Error;
-pub use shell::join::{JoinArgs, JoinError, JoinResult, check_leave, join, leave};
+pub use shell::join::{JoinArgs, JoinCredential, JoinError, JoinResult, check_leave, join, leave};
 pub use shell::platform::{Attachment, Leadership, Platform, Source};
 pub use shell::run::run;

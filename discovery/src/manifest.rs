@@ -21,6 +21,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+pub use documents::decode;
 pub use export::ExportManifest;
 pub use pod::PodManifest;
 pub use policy::PolicyManifest;

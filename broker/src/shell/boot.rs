@@ -212,26 +212,25 @@ async fn create_clusterset(config: &Config, seams: &Seams, identity: &IdentityDi
         .write_atomic(&path, encode_commands(&[command]).to_vec())
         .await
         .map_err(at(&path))?;
-    write_operator(config, seams, &root, OperatorName::parse(OperatorName::FIRST)?).await?;
+    let first = OperatorName::parse(OperatorName::FIRST)?;
+    write_operator(config, seams, &root, first, &config.operator_path()).await?;
     issue_broker(config, seams, &root, identity)?;
     tracing::info!(trust_domain = %root.trust_domain(), operator = %config.operator_path().display(), "created the clusterset");
     Ok(())
 }
 
-/// Writes the first operator's directory: identity, roots, and broker addresses.
+/// Writes an operator's directory: identity, roots, and broker addresses.
 pub(super) async fn write_operator(
     config: &Config,
     seams: &Seams,
     root: &Root,
     name: OperatorName,
+    directory: &Path,
 ) -> Result<(), BootError> {
-    issue_operator(
-        config,
-        seams,
-        root,
-        &SpiffeId::operator(root.trust_domain().clone(), name),
-    )?;
-    let path = config.operator_path().join("brokers.json");
+    let id = SpiffeId::operator(root.trust_domain().clone(), name);
+    issue_operator(directory, seams, root, &id)?;
+
+    let path = directory.join("brokers.json");
     let brokers = serde_json::json!({
         "trust_domain": root.trust_domain().to_string(),
         "brokers": [config.api.to_string()],
@@ -243,16 +242,16 @@ pub(super) async fn write_operator(
         .map_err(at(&path))
 }
 
-/// Issues the first operator's certificate, signed by `root`.
+/// Issues an operator's certificate into `directory`, signed by `root`.
 pub(super) fn issue_operator(
-    config: &Config,
+    directory: &Path,
     seams: &Seams,
     root: &Root,
     operator: &SpiffeId,
 ) -> Result<IdentityDir, BootError> {
     let (key, csr) = new_key_and_csr()?;
     let leaf = root.issue_leaf(&csr, operator, serial()?, seams.clock.wall(), OPERATOR_LEAF_TTL)?;
-    let directory = IdentityDir::new(config.operator_path());
+    let directory = IdentityDir::new(directory);
     directory.save_roots(std::slice::from_ref(root.cert()))?;
     directory.save(&[leaf, root.cert().clone()], &key)?;
     Ok(directory)

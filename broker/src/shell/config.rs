@@ -142,6 +142,12 @@ impl Config {
         self.data_dir.join("operator")
     }
 
+    /// Directory of the operator that every broker keeps for the installer. It loses its access when the broker is removed.
+    #[must_use]
+    pub fn own_operator_path(&self) -> PathBuf {
+        self.data_dir.join("own-operator")
+    }
+
     /// File with the command that creates the clusterset. It is deleted after the command is in the log.
     #[must_use]
     pub fn creation_path(&self) -> PathBuf {

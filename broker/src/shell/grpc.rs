@@ -44,7 +44,7 @@ use crate::copies::Copies;
 use crate::failed_joins::FailedJoins;
 use crate::limits::{PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER, WATCHERS_MAX, WATCHERS_PER_MEMBER};
 use crate::problems::ReportedProblems;
-use crate::state::{Class, Refusal, Standing, State, Trust, millis};
+use crate::state::{Class, Refusal, State, Trust, millis};
 use crate::stored::CommandResult;
 use tombolo_wire::listen::Caller;
 
@@ -271,7 +271,7 @@ async fn administrator<T: Sync>(broker: &Broker, request: &Request<T>) -> Result
 }
 
 fn check_standing(broker: &Broker, name: &OperatorName) -> Result<(), Status> {
-    if broker.read(|state| state.operators.get(name) != Some(&Standing::Revoked)) {
+    if !broker.read(|state| state.is_revoked(name)) {
         return Ok(());
     }
     let refusal = Refusal::OperatorRevoked(name.clone());

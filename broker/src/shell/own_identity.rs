@@ -8,7 +8,7 @@ use openraft::errors::{InitializeError, RaftError};
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_trust::shell::files::IdentityDir;
-use tombolo_trust::{CertStore, TrustStore, Usage, verify_chain};
+use tombolo_trust::{CertStore, Identity, OperatorName, TrustStore, Usage, verify_chain};
 
 use super::authority::{Authority, trust_state};
 use super::boot;
@@ -16,6 +16,7 @@ use super::config::Config;
 use super::raft::group::Group;
 use super::raft::types::Addresses;
 use crate::command::Command;
+use crate::state::Trust;
 use crate::stored::CommandResult;
 
 /// Interval of the checks for certificates that are due for renewal.
@@ -39,6 +40,7 @@ impl OwnIdentity {
         let mut ticker = tokio::time::interval(CHECK_INTERVAL);
         let mut is_due = false;
         let mut started = false;
+        let mut own_operator_revision = None;
         if let Some(command) = creation {
             tokio::select! {
                 () = shutdown.drain() => return Ok(()),
@@ -56,6 +58,16 @@ impl OwnIdentity {
                 started = true;
             }
             self.update_trust_and_certificate()?;
+
+            let revision = self.trust.load().revision();
+            if started
+                && (is_due || own_operator_revision != Some(revision))
+                && let Err(error) = self.write_own_operator().await
+            {
+                tracing::warn!(%error, "cannot write the identity of this broker's operator; retrying in an hour");
+            }
+            own_operator_revision = started.then_some(revision);
+
             if started
                 && std::mem::take(&mut is_due)
                 && let Err(error) = self.renew_operator_certificate()
@@ -84,6 +96,30 @@ impl OwnIdentity {
         Ok(())
     }
 
+    /// Keeps an operator's identity on this broker's disk, so that the installer needs no stored credential. The disk already has
+    /// the root key. It follows the root at once, because nobody else renews it.
+    async fn write_own_operator(&self) -> TaskResult {
+        let Some(trust) = self.group.replica().read(|state| state.trust.clone()) else {
+            return Ok(());
+        };
+        let folder = IdentityDir::new(self.config.own_operator_path());
+
+        if !folder
+            .load()
+            .is_ok_and(|identity| self.is_current(&identity, &trust))
+        {
+            let root = self.authority.root(&trust)?;
+            let name = OperatorName::of_broker(self.config.id);
+            boot::write_operator(&self.config, &self.seams, &root, name, folder.path()).await?;
+        }
+
+        let roots = self.trust.load().roots().to_vec();
+        if folder.load_roots()? != roots {
+            folder.save_roots(&roots)?;
+        }
+        Ok(())
+    }
+
     /// Renews the first operator's certificate, if this broker created one, so that the output of `tombolo broker
     /// credential` stays valid for years. It does not renew at once when the root changes, because the operator who
     /// rotates the root renews certificates too, possibly in this directory.
@@ -103,7 +139,7 @@ impl OwnIdentity {
             return Ok(());
         }
         let root = self.authority.root(&trust)?;
-        boot::issue_operator(&self.config, &self.seams, &root, identity.id())?
+        boot::issue_operator(folder.path(), &self.seams, &root, identity.id())?
             .save_roots(self.trust.load().roots())?;
         tracing::info!(folder = %folder.path().display(), "renewed the first operator's certificate");
         Ok(())
@@ -134,13 +170,17 @@ impl OwnIdentity {
         Ok(())
     }
 
-    fn needs_leaf(&self, trust: &crate::state::Trust) -> bool {
-        let identity = self.certs.load();
-        let is_current = identity
+    fn needs_leaf(&self, trust: &Trust) -> bool {
+        !self.is_current(&self.certs.load(), trust)
+    }
+
+    /// Whether the signing root has issued `identity`, and it is not due for renewal.
+    fn is_current(&self, identity: &Identity, trust: &Trust) -> bool {
+        let has_signing_root = identity
             .chain()
             .get(1)
             .is_some_and(|root| root.as_ref() == trust.signing.certificate.as_ref());
         // Brokers sign their own leaf certificates, so their renewals do not need to be spread over time.
-        !is_current || identity.validity().renew_in(self.seams.clock.wall(), 0).is_zero()
+        has_signing_root && !identity.validity().renew_in(self.seams.clock.wall(), 0).is_zero()
     }
 }

@@ -267,7 +267,7 @@ async fn rebuild(file: &Path, config: &Config, seams: &Seams) -> Result<RestoreS
     )
     .await
     .map_err(BootError::from)?;
-    write_operator(config, seams, &root, operator).await?;
+    write_operator(config, seams, &root, operator, &config.operator_path()).await?;
     issue_broker(config, seams, &root, &IdentityDir::new(config.identity_path()))?;
     record_started(config, seams)
         .await

@@ -192,7 +192,7 @@ impl Entry<'_> {
         u32::try_from(removed.len()).unwrap_or(u32::MAX)
     }
 
-    fn remove_export(&mut self, key: &ServiceKey, cluster: &ClusterId) {
+    pub(super) fn remove_export(&mut self, key: &ServiceKey, cluster: &ClusterId) {
         let Some(by_cluster) = self.state.exports.get_mut(key) else {
             return;
         };

@@ -32,8 +32,6 @@ impl Entry<'_> {
         Ok(Reply::Done)
     }
 
-    /// Removes exports that the reservation forbids. All members then publish their full state again, because exports
-    /// may be newly allowed or refused, and each cluster must receive its refusals.
     pub(super) fn reserve(&mut self, namespace: Namespace, clusters: Option<BTreeSet<ClusterId>>) -> Verdict {
         let reserved = &mut self.state.grants.reserved;
         match clusters {
@@ -41,18 +39,29 @@ impl Entry<'_> {
             Some(_) if !reserved.contains_key(&namespace) && reserved.len() >= RESERVATIONS_MAX => {
                 return Err(Refusal::TooManyReservations);
             }
-            Some(clusters) => {
-                reserved.insert(namespace.clone(), clusters.clone());
-                self.remove_exports(|key, exporter| {
-                    key.namespace == namespace && !clusters.contains(exporter)
-                });
-            }
+            Some(clusters) => drop(reserved.insert(namespace.clone(), clusters)),
             None => drop(reserved.remove(&namespace)),
         }
+        self.enforce_reservations();
+        self.changed.insert(EntryKey::Reservation(namespace));
+        Ok(Reply::Done)
+    }
+
+    /// Removes the exports that reservations forbid. All members then publish their full state again, because exports
+    /// may be newly allowed or refused, and each cluster must receive its refusals.
+    pub(super) fn enforce_reservations(&mut self) {
+        let grants = &self.state.grants;
+        let exports = self.state.all_exports().map(|stored| &stored.export);
+        let forbidden: Vec<_> = exports
+            .filter(|export| !grants.may_export(&export.key.namespace, &export.cluster))
+            .map(|export| (export.key.clone(), export.cluster.clone()))
+            .collect();
+        for (key, cluster) in &forbidden {
+            self.remove_export(key, cluster);
+        }
+
         for member in self.state.members.values_mut() {
             member.resync = self.index;
         }
-        self.changed.insert(EntryKey::Reservation(namespace));
-        Ok(Reply::Done)
     }
 }

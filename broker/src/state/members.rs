@@ -128,7 +128,11 @@ impl Entry<'_> {
         let settings = replaced
             .as_ref()
             .map(|old| (old.view.steering, old.view.labels.clone()));
-        let (steering, labels) = settings.unwrap_or_default();
+        let declared = self.state.declared.get(&cluster);
+        let (steering, labels) = settings
+            .or_else(|| declared.map(|declared| (declared.steering(), declared.labels.clone())))
+            .unwrap_or_default();
+        let brings_labels = replaced.is_none() && !labels.is_empty();
         self.deny(&cluster, replaced.into_iter().flat_map(|old| old.keys));
         if let Some(token) = self.state.tokens.get_mut(&token) {
             token.used_by = Some(issued.key);
@@ -161,6 +165,9 @@ impl Entry<'_> {
         };
         self.state.members.insert(cluster.clone(), member);
         self.changed.insert(EntryKey::Member(cluster.clone()));
+        if brings_labels {
+            self.derive_grants();
+        }
         Ok(Reply::Issued {
             certificate: issued.certificate,
         })
@@ -189,9 +196,8 @@ impl Entry<'_> {
         })
     }
 
-    /// Removes a member that leaves or is evicted: its exports, its lease, its settings and the trust in its keys.
-    /// Grants are kept.
-    /// Otherwise a cluster that joins again would offer restricted services to every cluster.
+    /// Removes a member that leaves or is evicted: its exports, its lease and the trust in its keys. Only a declared cluster keeps
+    /// its settings. Grants are kept. Otherwise a cluster that joins again would offer restricted services to every cluster.
     pub(super) fn remove_member(&mut self, cluster: &ClusterId) -> Verdict {
         let member = self
             .state
@@ -200,6 +206,9 @@ impl Entry<'_> {
             .ok_or_else(|| Refusal::NotAMember(cluster.clone()))?;
         // Above the last granted epoch, so that old streams of this cluster stay refused if it joins again.
         self.state.epoch_floor = self.state.epoch_floor.max(member.publish_epoch + 1);
+        if let Some(declared) = self.state.declared.get_mut(cluster) {
+            declared.copy_from(&member.view);
+        }
         self.deny(cluster, member.keys);
         self.state.drains.remove(cluster);
         if !member.view.labels.is_empty() {

@@ -17,6 +17,13 @@ pub enum Standing {
 }
 
 impl State {
+    /// Whether `name` has lost its access. The operator on the disk of a broker loses it when that broker is removed.
+    #[must_use]
+    pub fn is_revoked(&self, name: &OperatorName) -> bool {
+        self.operators.get(name) == Some(&Standing::Revoked)
+            || name.broker().is_some_and(|id| self.brokers.retired.contains(&id))
+    }
+
     /// The operator to whom a restore gives access. If the first one is revoked, it stays so, and a new one is created.
     ///
     /// # Errors

@@ -64,6 +64,22 @@ pub enum Refusal {
         "cluster {0} is a member already; give this cluster another id, or take its place with `tombolo join --replace`"
     )]
     DuplicateCluster(ClusterId),
+    #[error(
+        "the brokers do not have this joinHash of cluster {0} yet; add it to the settings, and run `tombolo apply`"
+    )]
+    JoinHashUnknown(ClusterId),
+    #[error(
+        "this joinHash is used up, expired, revoked, or was not for cluster {0}; give the cluster a new secret, and apply its hash"
+    )]
+    JoinHashSpent(ClusterId),
+    #[error(
+        "cluster {0} is a member already; if this cluster replaces it, set `join.replace` to true in its values"
+    )]
+    JoinHashOfMember(ClusterId),
+    #[error("the clusterset has had {most} join hashes, its maximum; join further clusters with tokens", most = limits::JOIN_HASHES_MAX)]
+    TooManyJoinHashes,
+    #[error("the settings would name more than {most} clusters; remove those that are gone with `tombolo evict`", most = limits::DECLARED_CLUSTERS_MAX)]
+    TooManyDeclaredClusters,
     #[error("the clusterset has {most} clusters, its maximum; remove an unused one with `tombolo evict`", most = limits::CLUSTERS_MAX)]
     TooManyClusters,
     #[error("the clock of cluster {cluster} is {seconds} s {direction} the broker's; set it by NTP to within {most} s and try again", most = CLOCK_SKEW_MAX.as_secs())]
@@ -126,6 +142,12 @@ pub enum Refusal {
     // Grants and reservations.
     #[error("there are {most} grants, the maximum; clear some with `tombolo grant clear`", most = limits::GRANTS_MAX)]
     TooManyGrants,
+    #[error("more than {most} services would have a grant for all exporters; lift some with `importers: all`", most = limits::SERVICE_GRANTS_MAX)]
+    TooManyServiceGrants,
+    #[error(
+        "settings and grants for all exporters need brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
+    )]
+    SettingsNeedUpgrade,
     #[error("{most} namespaces are reserved, the maximum; clear some", most = limits::RESERVATIONS_MAX)]
     TooManyReservations,
     #[error("the reservation of namespace {0} names no cluster; name one, or clear it")]
@@ -284,6 +306,7 @@ impl Refusal {
             | Self::TokenUsed(_)
             | Self::TokenExpired(..)
             | Self::TokenWrongCluster { .. }
+            | Self::JoinHashSpent(_)
             | Self::TokenWrongSecret(_) => Class::Unauthenticated,
             Self::TokenTtl(_)
             | Self::TooManyGateways(..)
@@ -307,10 +330,11 @@ impl Refusal {
             | Self::OperatorRevoked(_)
             | Self::NotAMember(_)
             | Self::DrillForeignReport { .. } => Class::Denied,
-            Self::BrokerUnknown(_) | Self::DrillUnknown(_) => Class::NotFound,
+            Self::BrokerUnknown(_) | Self::DrillUnknown(_) | Self::JoinHashUnknown(_) => Class::NotFound,
             Self::ClustersetExists
             | Self::TokenExists(_)
             | Self::DuplicateCluster(_)
+            | Self::JoinHashOfMember(_)
             | Self::BrokerExists(_)
             | Self::OperatorExists(_)
             | Self::BrokerAddressTaken { .. } => Class::Exists,
@@ -327,6 +351,7 @@ impl Refusal {
             | Self::DrainLeavesCalls { .. }
             | Self::LabelUnused(_)
             | Self::SteeringNeedsUpgrade
+            | Self::SettingsNeedUpgrade
             | Self::DrillRunning { .. }
             | Self::DrillNotExported { .. }
             | Self::DrillNeedsUpgrade
@@ -342,6 +367,9 @@ impl Refusal {
             | Self::TooManyEndpoints { .. }
             | Self::TooManyBytes { .. }
             | Self::TooManyGrants
+            | Self::TooManyServiceGrants
+            | Self::TooManyJoinHashes
+            | Self::TooManyDeclaredClusters
             | Self::TooManyLabels(_)
             | Self::TooManyConfinements
             | Self::TooManyOperators

@@ -1,6 +1,7 @@
 //! Settings and labels of clusters, and namespaces that are confined to clusters with the same label.
 //!
-//! Watchers get a confinement as ordinary grants, so members of earlier releases enforce it too. These grants are derived and never stored.
+//! Watchers get a confinement, and a grant for all exporters, as ordinary grants. So members of earlier releases enforce both. These
+//! grants are derived and never stored.
 
 use std::collections::BTreeSet;
 
@@ -19,34 +20,70 @@ impl State {
             let value = |cluster| self.members.get(cluster)?.view.labels.get(name);
             exporter == importer || value(exporter).is_some_and(|own| Some(own) == value(importer))
         };
+        let is_granted =
+            |importers: &BTreeSet<ClusterId>| exporter == importer || importers.contains(importer);
+
         self.grants.may_import(key, exporter, importer)
+            && self.service_grants.get(key).is_none_or(is_granted)
             && self.confined.get(&key.namespace).is_none_or(shares)
     }
 
-    /// The grant that watchers get. None: all clusters may import.
+    /// The grant that watchers get. None: all clusters may import, or there is neither an export nor a grant for this exporter.
     #[must_use]
     pub fn importers(&self, key: &ServiceKey, exporter: &ClusterId) -> Option<BTreeSet<ClusterId>> {
         let explicit = self.grants.by_export.get(&(key.clone(), exporter.clone()));
-        if !self.confined.contains_key(&key.namespace) {
-            return explicit.cloned();
+        if explicit.is_none() && self.export(key, exporter).is_none() {
+            return None;
         }
-        let others = self.members.keys().filter(|id| *id != exporter);
-        let allowed = others.filter(|id| self.may_import(key, exporter, id));
-        (explicit.is_some() || self.export(key, exporter).is_some()).then(|| allowed.cloned().collect())
+
+        if self.confined.contains_key(&key.namespace) {
+            let others = self.members.keys().filter(|id| *id != exporter);
+            return Some(
+                others
+                    .filter(|id| self.may_import(key, exporter, id))
+                    .cloned()
+                    .collect(),
+            );
+        }
+        match (explicit, self.service_grants.get(key)) {
+            (Some(of_exporter), Some(of_service)) => Some(of_exporter & of_service),
+            (of_exporter, of_service) => of_exporter.or(of_service).cloned(),
+        }
     }
 
-    /// The keys of the explicit grants and of all exports in the namespaces that `is_selected` selects.
-    pub(crate) fn grant_keys(&self, is_selected: impl Fn(&Namespace) -> bool) -> Vec<EntryKey> {
+    /// The grant that `exporter` itself gets. A grant for all exporters reaches it before it exports the service. Otherwise its gateway
+    /// would admit every cluster until the brokers have the export.
+    #[must_use]
+    pub fn own_importers(&self, key: &ServiceKey, exporter: &ClusterId) -> Option<BTreeSet<ClusterId>> {
+        self.importers(key, exporter).or_else(|| {
+            let importers = self.service_grants.get(key)?;
+            let is_confined = self.confined.contains_key(&key.namespace);
+            Some(if is_confined {
+                BTreeSet::new()
+            } else {
+                importers.clone()
+            })
+        })
+    }
+
+    /// The keys of all grants, stored and derived, of the services that `is_selected` selects.
+    pub(crate) fn grant_keys(&self, is_selected: impl Fn(&ServiceKey) -> bool) -> Vec<EntryKey> {
         let exported = self
             .all_exports()
             .map(|stored| (&stored.export.key, &stored.export.cluster));
         let explicit = self.grants.by_export.keys().map(|(key, by)| (key, by));
-        let selected = exported
-            .chain(explicit)
-            .filter(|(key, _)| is_selected(&key.namespace));
-        selected
+        let of_exporters = exported.chain(explicit).filter(|(key, _)| is_selected(key));
+        let of_services = self.service_grants.keys().filter(|key| is_selected(key));
+
+        of_exporters
             .map(|(key, by)| EntryKey::Grant(key.clone(), by.clone()))
+            .chain(of_services.cloned().map(EntryKey::ServiceGrant))
             .collect()
+    }
+
+    /// Whether each export of `key` has a derived grant.
+    pub(crate) fn derives_grants(&self, key: &ServiceKey) -> bool {
+        self.confined.contains_key(&key.namespace) || self.service_grants.contains_key(key)
     }
 }
 
@@ -93,7 +130,7 @@ impl Entry<'_> {
             None => drop(confined.remove(&namespace)),
         }
         self.changed
-            .extend(self.state.grant_keys(|one| *one == namespace));
+            .extend(self.state.grant_keys(|key| key.namespace == namespace));
         self.changed.insert(EntryKey::Confinement(namespace));
         Ok(Reply::Done)
     }
@@ -102,12 +139,12 @@ impl Entry<'_> {
     pub(super) fn derive_grants(&mut self) {
         let state = &*self.state;
         self.changed
-            .extend(state.grant_keys(|namespace| state.confined.contains_key(namespace)));
+            .extend(state.grant_keys(|key| state.confined.contains_key(&key.namespace)));
     }
 
     /// An export has appeared or vanished. Its derived grant does so in the same batch.
     pub(super) fn derive_grant(&mut self, key: &ServiceKey, exporter: &ClusterId) {
-        if self.state.confined.contains_key(&key.namespace) {
+        if self.state.derives_grants(key) {
             self.changed
                 .insert(EntryKey::Grant(key.clone(), exporter.clone()));
         }

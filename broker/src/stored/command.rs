@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Namespace, ServiceKey};
 use tombolo_trust::TokenId;
-use tombolo_wire::v1;
+use tombolo_wire::{convert, v1};
 
 use super::messages::{self as stored, command::Body};
 use super::records::{
@@ -238,6 +238,9 @@ fn store(command: &Command) -> stored::Command {
         }),
         Command::SetCluster { cluster, change } => Body::SetCluster(store_cluster_change(cluster, change)),
         Command::Confine { namespace, label } => Body::Confine(store_confinement(namespace, label.as_ref())),
+        Command::Apply(settings) => Body::Apply(stored::Apply {
+            settings: convert::setting_messages(settings),
+        }),
         Command::Tick => Body::Tick(stored::Tick {}),
         Command::CorrectClock { to_ms } => Body::CorrectClock(*to_ms),
     };
@@ -408,7 +411,7 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
             },
             Body::CloseConnections(request) => Command::CloseConnections {
                 cluster: cluster_id(&request.cluster)?,
-                after: tombolo_wire::convert::close_after(request.after_ms)?,
+                after: convert::close_after(request.after_ms)?,
             },
             Body::ReportDrain(report) => Command::ReportDrain {
                 cluster: cluster_id(&report.cluster)?,
@@ -422,6 +425,7 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 namespace: Namespace::parse(&confinement.namespace)?,
                 label: Some(confinement.label).filter(|label| !label.is_empty()),
             },
+            Body::Apply(apply) => Command::Apply(convert::settings(&apply.settings)?),
             Body::Tick(stored::Tick {}) => Command::Tick,
             Body::CorrectClock(to_ms) => Command::CorrectClock { to_ms },
         },

@@ -13,7 +13,7 @@
 //! | 9 | drains that judge the moved calls of each caller, and their latency |
 //! | 10 | `Export::capacity`, `Description::ingresses`, and drains that wait for pods |
 //! | 11 | drains that wait for public calls; `Capacity::deployer` |
-//! | 12 | drains that roll back when public calls reach no cluster; `Export::priority` |
+//! | 12 | drains that roll back when public calls reach no cluster; `Export::priority`; `Apply`, with declared clusters, join hashes and grants for all exporters |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -77,6 +77,9 @@ const LOST_PUBLIC_CALLS: u32 = 12;
 /// Adds the priority of exports.
 const PRIORITIES: u32 = 12;
 
+/// Adds settings from a file.
+const SETTINGS: u32 = 12;
+
 /// The newest format that this build reads and writes.
 pub const FORMAT: u32 = LOST_PUBLIC_CALLS;
 
@@ -125,6 +128,7 @@ fn of_command(command: &Command) -> u32 {
         | Command::ReportDrain { .. }
         | Command::SetCluster { .. }
         | Command::Confine { .. } => STEERING,
+        Command::Apply(_) => SETTINGS,
         Command::External(_) => EXTERNAL_TRUST,
         Command::CorrectClock { .. } => CLOCK_CORRECTIONS,
         Command::SetBrokerAddress { .. } => BROKER_NAMES,
@@ -203,7 +207,10 @@ pub fn format_of_state(state: &State) -> u32 {
         .any(|member| member.view.steering.closing.is_some());
     let exports = state.all_exports().map(|stored| of_export(&stored.export));
     let awaits_pods = state.drains.values().any(|drain| drain.preparation.is_some());
+    let has_no_file =
+        state.declared.is_empty() && state.service_grants.is_empty() && state.join_hashes.is_empty();
     members
+        .chain((!has_no_file).then_some(SETTINGS))
         .chain(exports)
         .chain(awaits_pods.then_some(CAPACITY))
         .chain(closes.then_some(VERDICTS))
@@ -274,6 +281,7 @@ pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<CommandResult>> {
         CommandResult::from(Err(match of_command(command) {
             EXTERNAL_TRUST => ExternalRefusal::NeedsUpgrade.into(),
             OPERATORS => Refusal::OperatorsNeedUpgrade,
+            _ if matches!(command, Command::Apply(_)) => Refusal::SettingsNeedUpgrade,
             _ if matches!(command, Command::StartDrill { .. }) => Refusal::DrillNeedsUpgrade,
             _ if matches!(command, Command::SetBrokerAddress { .. }) => Refusal::BrokerAddressNeedsUpgrade,
             _ => Refusal::SteeringNeedsUpgrade,

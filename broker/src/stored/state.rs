@@ -13,6 +13,7 @@ use super::records::{
     load_broker, load_dns_name, load_fingerprint, load_grant, load_operator, load_reservation,
     load_trust_domain, store_broker, store_grant, store_reservation,
 };
+use super::settings::{load_settings, store_settings};
 use super::steering::store_confinement;
 use super::{Corrupt, FORMAT, array, format, required};
 use crate::command::StreamPosition;
@@ -42,6 +43,9 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         operators,
         confined,
         drains,
+        service_grants,
+        declared,
+        join_hashes,
     } = state;
     let finished = |drill: &FinishedDrill| stored::FinishedDrill {
         drill: Some((&drill.drill).into()),
@@ -89,6 +93,11 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         confinements: confined
             .iter()
             .map(|(namespace, label)| store_confinement(namespace, Some(label)))
+            .collect(),
+        settings: store_settings(declared, service_grants),
+        join_hashes: join_hashes
+            .iter()
+            .map(|id| Bytes::copy_from_slice(id.as_bytes()))
             .collect(),
         retired: brokers.retired.iter().copied().collect(),
         operators: operators
@@ -177,6 +186,12 @@ pub fn decode_state(bytes: Bytes) -> Result<State, Corrupt> {
         state
             .confined
             .insert(Namespace::parse(&confinement.namespace)?, confinement.label);
+    }
+    load_settings(&stored_state.settings, &mut state)?;
+    for id in &stored_state.join_hashes {
+        state
+            .join_hashes
+            .insert(TokenId::from_bytes(array("join_hashes", id)?));
     }
     state.drills = load_drills(stored_state.running, stored_state.finished)?;
     state.brokers = Brokers {

@@ -48,8 +48,17 @@ async fn a_read_only_operator_changes_nothing() {
         code(client.rotate_root(v1::RotateRootRequest::default()).await),
         code(client.external_trust(v1::ExternalTrustRequest {}).await),
         issue(&reader, api, "operator/kim.read-only").await,
+        code(client.get_settings(v1::GetSettingsRequest {}).await),
+        code(
+            client
+                .apply(v1::ApplyRequest {
+                    dry_run: true,
+                    ..Default::default()
+                })
+                .await,
+        ),
     ];
-    assert_eq!(allowed, [None; 7]);
+    assert_eq!(allowed, [None; 9]);
     let stage = v1::RotateRootRequest {
         step: Step::Stage.into(),
         force: false,
@@ -60,6 +69,7 @@ async fn a_read_only_operator_changes_nothing() {
         code(client.evict(v1::EvictRequest::default()).await),
         code(client.set_grant(v1::SetGrantRequest::default()).await),
         code(client.set_reservation(v1::SetReservationRequest::default()).await),
+        code(client.apply(v1::ApplyRequest::default()).await),
         code(client.add_broker(v1::AddBrokerRequest::default()).await),
         code(client.remove_broker(v1::RemoveBrokerRequest::default()).await),
         code(client.backup(v1::BackupRequest::default()).await),
@@ -76,7 +86,7 @@ async fn a_read_only_operator_changes_nothing() {
         issue(&reader, api, "operator/kim").await,
         issue(&reader, api, "broker/2").await,
     ];
-    assert_eq!(refused, [Some(Code::PermissionDenied); 20]);
+    assert_eq!(refused, [Some(Code::PermissionDenied); 21]);
     broker.node.stop().await;
 }
 

@@ -11,6 +11,7 @@ mod log;
 mod publishing;
 mod replays;
 mod residency;
+mod settings;
 mod streams;
 
 use std::collections::BTreeSet;

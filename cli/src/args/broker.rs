@@ -77,30 +77,30 @@ pub(crate) enum BrokerCommand {
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Print the first operator's identity and the key-encryption key. Run it on the host of the first broker
+    /// Print the operators' identities on a broker's disk, and the key-encryption key. Run it on the host of that broker
     #[command(hide = true)]
     Credential {
-        /// The broker.toml of the first broker
+        /// The broker.toml of the broker
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Copy a new broker's identity into its empty data directory
+    /// Wait until a new broker has received its files
     #[command(hide = true)]
     Seed {
-        /// Folder written by `broker add`; may be empty
+        /// The mounted seed Secret; without one, the command does not wait
         #[arg(long, value_name = "DIR")]
         from: PathBuf,
         /// Data directory of the broker
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
     },
-    /// Restore the backup on the standard input. It runs in the pod of a broker
+    /// Write the files and restore the backup on the standard input. It runs in the pod of a broker
     #[command(hide = true)]
     Receive {
         /// The broker.toml of the broker
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// Size of the backup
+        /// Size of the backup; 0 without one
         #[arg(long)]
         bytes: u64,
     },

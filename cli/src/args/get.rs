@@ -33,6 +33,8 @@ pub(crate) enum GetCommand {
     Endpoints(Viewpoint),
     /// List the links between clusters, with round trip and load
     Links(Viewpoint),
+    /// Print the settings of the clusterset as a file for `apply`. That is the default output, and also `-o yaml`
+    Settings,
     /// List the pods of a Kubernetes cluster that have a sidecar, and those that should have one
     Meshed(Meshed),
     /// List who calls whom, with status, mTLS and the access rule that decided, as sidecars have seen it

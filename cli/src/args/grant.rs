@@ -7,14 +7,14 @@ use super::steering::parse_label_name;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Grant {
-    /// Restrict which clusters may import an export
+    /// Restrict which clusters may import a service
     #[command(group = clap::ArgGroup::new("who").required(true))]
     Set {
         /// NAMESPACE/NAME
         service: ServiceKey,
-        /// The exporting cluster
+        /// The exporting cluster; default: all exporters, also later ones. A caller must pass both kinds of grant
         #[arg(long)]
-        exporter: ClusterId,
+        exporter: Option<ClusterId>,
         /// Clusters that may import it, separated by commas. The exporting cluster always may
         #[arg(long, value_delimiter = ',', group = "who")]
         importers: Vec<ClusterId>,
@@ -26,9 +26,9 @@ pub(crate) enum Grant {
     Clear {
         /// NAMESPACE/NAME
         service: ServiceKey,
-        /// The exporting cluster
+        /// The exporting cluster; default: clear the grant for all exporters
         #[arg(long)]
-        exporter: ClusterId,
+        exporter: Option<ClusterId>,
     },
     /// Allow only some clusters to export from a namespace
     Reserve {

@@ -134,6 +134,12 @@ pub(crate) enum InstallPart {
 pub(crate) struct InstallBroker {
     #[command(flatten)]
     pub(crate) kube: BrokerKube,
+    /// Options in the form of the brokers' chart, without `settings`. Flags override them
+    #[arg(long, value_name = "FILE")]
+    pub(crate) values: Option<PathBuf>,
+    /// Run as the Job of the brokers' chart
+    #[arg(long, hide = true)]
+    pub(crate) as_chart: bool,
     /// Name of the new clusterset
     #[arg(long)]
     pub(crate) clusterset: Option<Label>,

@@ -266,6 +266,7 @@ fn publish(file: &File, temporary: &Path, out: &Path) -> Result<()> {
 pub(crate) const LOST_RESTRICTIONS: &str = "\
 Every change after the backup is lost. Repeat these restrictions before the members can reach the broker:
   evictions                           `tombolo evict`
+  the file of settings                `tombolo apply`
   grants and reserved namespaces      `tombolo grant set`, `tombolo grant reserve`
   confinements and their labels       `tombolo grant confine`, `tombolo cluster set`
   drains                              `tombolo drain`

@@ -24,6 +24,8 @@ struct Rotation {
     /// `steady`, `staged` or `switched`.
     stage: String,
     trust_revision: u64,
+    /// The value of `join.root` for new members. Empty with brokers before 0.7.
+    root: String,
     /// Members that have not finished this stage, with the reason.
     lagging: Vec<String>,
     /// What the next `ca rotate` does.
@@ -42,6 +44,7 @@ impl From<v1::RotateRootReply> for Rotation {
         Self {
             stage: reply.stage,
             trust_revision: reply.trust_revision,
+            root: reply.root,
             lagging: reply.lagging,
             next,
             chains: Vec::new(),
@@ -200,6 +203,7 @@ fn text(rotation: &Rotation) -> String {
     let Rotation {
         stage,
         trust_revision,
+        root,
         lagging,
         next,
         chains,
@@ -216,6 +220,9 @@ fn text(rotation: &Rotation) -> String {
         "{}: {meaning} (trust revision {trust_revision})",
         paint(Tone::Bold, stage)
     )];
+    if !root.is_empty() {
+        lines.push(format!("root: {root}"));
+    }
     lines.extend(chains.iter().map(Chain::text));
     if !lagging.is_empty() {
         lines.push("waiting for:".to_owned());
@@ -248,6 +255,7 @@ mod tests {
         v1::RotateRootReply {
             stage: stage.into(),
             trust_revision: 7,
+            root: String::new(),
             lagging,
         }
         .into()

@@ -262,7 +262,7 @@ impl DrainTarget {
     /// Prints a line of the progress. Standard output has only the result if that is JSON.
     fn tell(&self, line: &str) -> Result<()> {
         match self.format {
-            Format::Table => print_line(line)?,
+            Format::Table | Format::Yaml => print_line(line)?,
             Format::Json => eprint_line(line),
         }
         Ok(())

@@ -13,6 +13,7 @@ pub(crate) mod gateways;
 mod imports;
 mod links;
 pub(crate) mod network_policy;
+pub(crate) mod settings;
 
 use anyhow::{Result, bail};
 use serde::Serialize;

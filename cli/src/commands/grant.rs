@@ -1,8 +1,9 @@
 //! `tombolo grant`: which clusters may import an export, and which may export from a namespace.
 
+mod all_exporters;
 mod warnings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 
 use anyhow::Result;
@@ -30,6 +31,13 @@ struct Item {
     importers: Vec<String>,
 }
 
+/// A grant for all exporters of a service. Its present exports are listed with the grants that follow.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct ServiceGrant {
+    service: String,
+    importers: Vec<String>,
+}
+
 /// A namespace with restricted exporters.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Reservation {
@@ -48,6 +56,7 @@ struct Confinement {
 struct Listing {
     source: Source,
     items: Vec<Item>,
+    services: Vec<ServiceGrant>,
     reserved: Vec<Reservation>,
     confined: Vec<Confinement>,
 }
@@ -59,12 +68,25 @@ pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
             exporter,
             importers,
             nobody: _,
-        } => restrict(target, &service, &exporter, &importers).await,
-        Grant::Clear { service, exporter } => {
+        } => match exporter {
+            Some(exporter) => restrict(target, &service, &exporter, &importers).await,
+            None => all_exporters::set(target, service, Some(importers.into_iter().collect())).await,
+        },
+        Grant::Clear {
+            service,
+            exporter: None,
+        } => all_exporters::set(target, service, None).await,
+        Grant::Clear {
+            service,
+            exporter: Some(exporter),
+        } => {
             set(target, &service, exporter.as_str(), true, Vec::new()).await?;
-            print_line(&format!(
-                "{service} of {exporter} may be imported by every cluster"
-            ))
+            print_line(&match all_exporters::list(target).await?.get(&service) {
+                Some(_) => format!(
+                    "{service} of {exporter} has no grant of its own; the grant for all exporters still applies"
+                ),
+                None => format!("{service} of {exporter} may be imported by every cluster"),
+            })
         }
         Grant::Reserve {
             namespace,
@@ -106,6 +128,7 @@ pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
             let listing = Listing {
                 source: view.source,
                 items: items(&view.records.grants),
+                services: services(all_exporters::list(target).await?),
                 reserved: reserved(&view.records.grants),
                 confined: confined(&view.records.grants),
             };
@@ -127,12 +150,19 @@ async fn restrict(
     let mut notes = warnings::unknown_clusters(&records, importers.iter().chain([exporter]));
     notes.extend(warnings::unknown_export(&records, service, exporter));
 
+    let for_all = all_exporters::list(target).await?.remove(service);
+    let is_excluded =
+        |id: &ClusterId| id != exporter && for_all.as_ref().is_some_and(|all| !all.contains(id));
+
     let mut allowed = Vec::new();
     for importer in importers {
         let namespace = &service.namespace;
         match warnings::confining_label(&records, namespace, exporter, importer) {
             Some(label) => notes.push(format!(
                 "{importer} cannot import it while {namespace} is confined by {label}"
+            )),
+            None if is_excluded(importer) => notes.push(format!(
+                "{importer} cannot import it while the grant for all exporters of {service} leaves it out"
             )),
             None => allowed.push(importer.as_str()),
         }
@@ -172,17 +202,28 @@ fn check_reservation(
 
 fn text(listing: &Listing) -> String {
     let mut parts = Vec::new();
-    if listing.items.is_empty() {
+    if listing.items.is_empty() && listing.services.is_empty() {
         parts.push("no grants: every cluster may import every export".to_owned());
     } else {
-        let rows = listing.items.iter().map(|item| {
+        let row = |service: &String, exporter: &str, importers: &[String]| {
             [
-                item.service.clone(),
-                item.exporter.clone(),
-                super::get::text_or_dash(&item.importers.join(",")),
+                service.clone(),
+                exporter.to_owned(),
+                super::get::text_or_dash(&importers.join(",")),
             ]
-        });
-        parts.push(table(["SERVICE", "EXPORTER", "IMPORTERS"], rows));
+        };
+        let for_all = listing
+            .services
+            .iter()
+            .map(|grant| row(&grant.service, "*", &grant.importers));
+        let for_one = listing
+            .items
+            .iter()
+            .map(|item| row(&item.service, &item.exporter, &item.importers));
+        parts.push(table(
+            ["SERVICE", "EXPORTER", "IMPORTERS"],
+            for_all.chain(for_one),
+        ));
     }
     if !listing.reserved.is_empty() {
         let rows = listing
@@ -306,7 +347,7 @@ async fn set(
 }
 
 fn items(grants: &Grants) -> Vec<Item> {
-    let item = |((service, exporter), importers): (&(ServiceKey, _), &std::collections::BTreeSet<_>)| Item {
+    let item = |((service, exporter), importers): (&(ServiceKey, _), &BTreeSet<_>)| Item {
         service: service.to_string(),
         exporter: tombolo_clusterset::ClusterId::to_string(exporter),
         importers: importers
@@ -315,6 +356,14 @@ fn items(grants: &Grants) -> Vec<Item> {
             .collect(),
     };
     grants.by_export.iter().map(item).collect()
+}
+
+fn services(grants: BTreeMap<ServiceKey, BTreeSet<ClusterId>>) -> Vec<ServiceGrant> {
+    let grants = grants.into_iter().map(|(service, importers)| ServiceGrant {
+        service: service.to_string(),
+        importers: importers.iter().map(ToString::to_string).collect(),
+    });
+    grants.collect()
 }
 
 fn reserved(grants: &Grants) -> Vec<Reservation> {

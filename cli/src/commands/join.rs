@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use tombolo_daemon::Seams;
 use tombolo_daemon::address::HostPort;
-use tombolo_discovery::{JoinArgs, JoinResult};
+use tombolo_discovery::{JoinArgs, JoinCredential, JoinResult};
 
 use super::kubernetes;
 use super::kubernetes::join::MembershipArgs;
@@ -93,7 +93,7 @@ pub(crate) async fn join(
     replace: bool,
 ) -> Result<JoinResult> {
     let args = JoinArgs {
-        token: token.to_owned(),
+        credential: JoinCredential::Token(token.to_owned()),
         brokers,
         config: site.agent_config(),
         replace,

@@ -10,6 +10,7 @@ mod options;
 pub(crate) mod pod;
 pub(crate) mod probe;
 mod progress;
+pub(crate) mod seed;
 pub(crate) mod upgrade;
 pub(crate) mod verify;
 pub(crate) mod verify_pod;

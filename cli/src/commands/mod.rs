@@ -1,6 +1,7 @@
 //! The commands, one module each.
 
 mod access;
+mod apply;
 mod await_exit;
 mod broker_add;
 mod broker_group;
@@ -93,8 +94,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             BrokerCommand::Remove { id, force } => broker_group::remove(&target, id, force).await?,
             BrokerCommand::Backup { out } => broker_group::backup(&target, &out).await?,
             BrokerCommand::Credential { config } => kubernetes::credential::print_credential(&config)?,
-            BrokerCommand::Seed { from, to } => kubernetes::credential::seed(&from, &to).await?,
-            BrokerCommand::Receive { config, bytes } => kubernetes::brokers::receive(&config, bytes).await?,
+            BrokerCommand::Seed { from, to } => kubernetes::seed::wait(&from, &to).await?,
+            BrokerCommand::Receive { config, bytes } => kubernetes::seed::receive(&config, bytes).await?,
             BrokerCommand::Restore { from, config } => broker_group::restore(&from, &config).await?,
         },
         Command::Broker(Broker {
@@ -160,6 +161,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::AwaitExit { port, seconds } => await_exit::run(port, seconds).await?,
         Command::Probe(args) => return kubernetes::probe::run(args).await,
         Command::Evict { cluster, yes } => leave::evict(&target, &cluster, yes).await?,
+        Command::Apply { file, dry_run } => apply::run(&target, &file, dry_run).await?,
         Command::Grant(command) => grant::run(&target, command).await?,
         Command::Drain(args) => return drain::drain(&target, args).await,
         Command::Undrain(args) => return drain::undrain(&target, args).await,
@@ -223,6 +225,7 @@ async fn get(target: &Target, args: Get) -> Result<()> {
         GetCommand::Imports(args) => get::run(target, ResourceKind::Imports, args).await,
         GetCommand::Endpoints(args) => get::run(target, ResourceKind::Endpoints, args).await,
         GetCommand::Links(args) => get::run(target, ResourceKind::Links, args).await,
+        GetCommand::Settings => get::settings::run(target).await,
         GetCommand::Meshed(args) => kubernetes::meshed::run(target, args).await,
         GetCommand::Access(args) => get::access::run(target, args).await,
         GetCommand::Egress {

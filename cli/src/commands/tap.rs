@@ -212,7 +212,7 @@ async fn show(mut calls: mpsc::Receiver<TapEvent>, format: Format, count: Option
         }
         let line = match format {
             Format::Json => serde_json::to_string(&entry)?,
-            Format::Table => entry.to_string(),
+            Format::Table | Format::Yaml => entry.to_string(),
         };
         if !write_line(&line)? {
             break;

@@ -103,7 +103,7 @@ pub(super) const GROUPS: &[Group] = &[
     },
     Group {
         title: "Manage permissions and certificates",
-        names: &["grant", "operator", "ca", "trust"],
+        names: &["apply", "grant", "operator", "ca", "trust"],
     },
     Group {
         title: "Set up your shell",
@@ -176,6 +176,7 @@ pub(super) const TOPICS: &[Topic] = &[
     Topic::new("get imports", ALL, &["--context west"]),
     Topic::new("get endpoints", ALL, &["--cluster west"]),
     Topic::new("get links", ALL, &["--context east --context west"]),
+    Topic::new("get settings", ALL, &["-o yaml"]),
     Topic::new("get meshed", OUTPUT, &["--context east --namespace shop --wait"]),
     Topic::new("get access", LOCAL_OUTPUT, &["--context east --namespace shop"]),
     Topic::new("get egress", LOCAL_OUTPUT, &["--context east --service-entries"]),
@@ -224,11 +225,23 @@ pub(super) const TOPICS: &[Topic] = &[
     Topic::new("access preview", LOCAL_OUTPUT, &["-f access.yaml --context east"]),
     Topic::new("convert", NONE, &["-f linkerd/", "-f - -n shop"]),
     Topic::new(
+        "apply",
+        ALL,
+        &["-f clusterset.yaml --dry-run", "-f clusterset.yaml"],
+    ),
+    Topic::new(
         "grant set",
         BROKERS,
-        &["shop/invoices --exporter east --importers west,north"],
+        &[
+            "shop/invoices --importers west,north",
+            "shop/invoices --exporter east --nobody",
+        ],
     ),
-    Topic::new("grant clear", BROKERS, &["shop/invoices --exporter east"]),
+    Topic::new(
+        "grant clear",
+        BROKERS,
+        &["shop/invoices", "shop/invoices --exporter east"],
+    ),
     Topic::new("grant reserve", BROKERS, &["shop --exporters east,west"]),
     Topic::new("grant release", BROKERS, &["shop"]),
     Topic::new("grant confine", BROKERS, &["shop --by jurisdiction"]),

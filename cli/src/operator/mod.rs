@@ -14,6 +14,7 @@ pub(crate) mod listeners;
 pub(crate) mod local;
 pub(crate) mod pods;
 mod records;
+pub(crate) mod settings;
 pub(crate) mod stragglers;
 pub(crate) mod targets;
 pub(crate) mod view;

@@ -95,6 +95,18 @@ istio_kinds = true
 {{- if .Values.mesh.nodeMode }}
 node_mode = true
 {{- end }}
+{{- with .Values.join.root }}
+
+[agent.kubernetes.join]
+root = {{ . | quote }}
+{{- if not $.Values.join.brokers }}
+{{- required "join.brokers: name at least one broker as IP:PORT" "" }}
+{{- end }}
+brokers = {{ include "tombolo.tomlArray" $.Values.join.brokers }}
+{{- if $.Values.join.replace }}
+replace = true
+{{- end }}
+{{- end }}
 
 [gateway]
 listen = "{{ $any }}:7443"

@@ -13,9 +13,11 @@ mod installed;
 mod network;
 mod plan;
 mod values;
+mod values_file;
 mod workload;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
@@ -23,7 +25,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tombolo_clusterset::Label;
 
 use crate::objects::{OPTIONS_KEY, Object, meta, restricted_namespace};
@@ -33,6 +35,7 @@ pub use installed::Installed;
 use network::{disruption_budget, peer_service, policy, service};
 pub use plan::{BrokerPlan, GroupMembers};
 pub use values::BrokerValues;
+pub use values_file::ValuesFile;
 use workload::stateful_set;
 
 /// Default namespace of the brokers.
@@ -56,8 +59,13 @@ const DATA_DIR: &str = "/var/lib/tombolo";
 const SEED_DIR: &str = "/etc/tombolo-seed";
 /// The init container that prepares an empty disk.
 pub(crate) const SEED_CONTAINER: &str = "seed";
-/// With this file among its identity files, that container waits for a back-up.
-pub const AWAITS_BACKUP_FILE: &str = "awaits-backup";
+/// The only key of the seed Secret. While it exists, that container waits for the files of its broker. They never enter a Secret,
+/// because an edge controller in the same cluster can read all Secrets.
+pub const AWAITS_SEED_FILE: &str = "awaits-seed";
+/// The ConfigMap with the values that members need to join.
+pub const CLUSTERSET_CONFIG_MAP: &str = "tombolo-clusterset";
+/// The ConfigMap with the values of the brokers' chart. It exists only while the chart is installed.
+pub const CHART_CONFIG_MAP: &str = "tombolo-broker-chart";
 /// Name of the volume claim for the disk.
 const DISK: &str = "data";
 /// The highest priority below the system's classes, which GKE limits by a quota.
@@ -93,14 +101,32 @@ pub struct BrokerOptions {
 }
 
 /// Where a broker gets its identity from.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdentitySource {
     /// The first broker creates the clusterset and its own identity.
     FirstBroker,
-    /// The files written by `tombolo broker add`.
-    Seed(BTreeMap<String, Vec<u8>>),
+    /// The installer sends a [`Seed`] to the init container.
+    Seed,
     /// The existing disk. If the disk is empty, it was lost, and the broker refuses to start.
     Disk,
+}
+
+/// What an empty disk gets.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Seed {
+    /// The key-encryption key.
+    pub kek: String,
+    /// The files of the broker's identity, by name. A restore issues them itself.
+    pub identity: BTreeMap<String, String>,
+    /// It follows the other fields as plain bytes.
+    #[serde(skip)]
+    pub backup: Vec<u8>,
+}
+
+impl fmt::Debug for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Seed(…)")
+    }
 }
 
 /// The addresses of a broker.
@@ -159,8 +185,8 @@ pub fn broker(options: &BrokerOptions, id: u64, addresses: Addresses, origin: Id
         addresses,
         origin == IdentitySource::FirstBroker,
     )];
-    if let IdentitySource::Seed(files) = origin {
-        all.push(seed_secret(options, id, files));
+    if origin == IdentitySource::Seed {
+        all.push(seed_secret(options, id));
     }
     all.push(stateful_set(options, id));
     all
@@ -189,6 +215,18 @@ pub fn configuration(options: &BrokerOptions, id: u64, addresses: Addresses, boo
     };
     let text = toml::to_string(&file).unwrap_or_default();
     config_map(options, &name(id), CONFIG_KEY, text)
+}
+
+/// The ConfigMap for members, in the form of their values and as single keys. `root` is the value of `join.root`.
+#[must_use]
+pub fn join_values(options: &BrokerOptions, brokers: &[String], root: &str) -> Object {
+    let values = serde_json::json!({ "join": { "brokers": brokers, "root": root } });
+    let mut object = config_map(options, CLUSTERSET_CONFIG_MAP, OPTIONS_KEY, format!("{values}\n"));
+
+    object.value["data"]["brokers"] = brokers.join(",").into();
+    object.value["data"]["root"] = root.into();
+    object.value["data"]["trustDomain"] = root.split(':').next().into();
+    object
 }
 
 /// All objects of broker `id`, by name, in the order of deletion: the disk after the pod.
@@ -242,7 +280,7 @@ pub fn peer_name(id: u64) -> String {
     format!("{NAME}-{id}-peer")
 }
 
-/// Name of the Secret with the identity files. It is deleted after the first start.
+/// Name of the Secret that lets a new broker wait for its [`Seed`]. It is deleted after the first start.
 #[must_use]
 pub fn seed_name(id: u64) -> String {
     format!("{NAME}-{id}-seed")
@@ -293,12 +331,11 @@ fn config_map(options: &BrokerOptions, name: &str, key: &str, text: String) -> O
     })
 }
 
-fn seed_secret(options: &BrokerOptions, id: u64, files: BTreeMap<String, Vec<u8>>) -> Object {
-    let data = files.into_iter().map(|(name, bytes)| (name, ByteString(bytes)));
+fn seed_secret(options: &BrokerOptions, id: u64) -> Object {
     Object::new(&Secret {
         metadata: broker_meta(options, &seed_name(id)),
         type_: Some("Opaque".to_owned()),
-        data: Some(data.collect()),
+        data: Some([(AWAITS_SEED_FILE.to_owned(), ByteString(Vec::new()))].into()),
         ..Secret::default()
     })
 }
@@ -357,8 +394,7 @@ mod tests {
         let expected = "id = 1\nbootstrap = true\nclusterset = \"demo\"\napi = \"203.0.113.9:7400\"\npeer = \"10.96.3.4:7401\"\nlisten = \"0.0.0.0\"\nadmin = \"0.0.0.0:7402\"\ndata_dir = \"/var/lib/tombolo\"\n";
         assert_eq!(toml(1, IdentitySource::FirstBroker), expected);
         assert_eq!(toml(1, IdentitySource::Disk), expected.replace("true", "false"));
-        let seed = BTreeMap::from([("kek".to_owned(), b"x".to_vec())]);
-        let seeded = broker(&options(), 2, addresses(), IdentitySource::Seed(seed));
+        let seeded = broker(&options(), 2, addresses(), IdentitySource::Seed);
         let kinds: Vec<&str> = seeded.iter().map(|object| object.kind.as_str()).collect();
         assert_eq!(kinds, ["ConfigMap", "Secret", "StatefulSet"]);
     }
@@ -376,7 +412,7 @@ mod tests {
 
     #[test]
     fn all_objects_of_a_removed_broker_are_deleted() {
-        let seed = IdentitySource::Seed(BTreeMap::new());
+        let seed = IdentitySource::Seed;
         let made = shared(&options(), &[2])
             .into_iter()
             .chain(broker(&options(), 2, addresses(), seed));

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use k8s_openapi::api::core::v1::{Affinity, Toleration};
 use tombolo_clusterset::{ClusterId, Label, NameError};
 use tombolo_daemon::address::HostPort;
-use tombolo_trust::{JoinToken, TokenError};
+use tombolo_trust::{JoinToken, PinnedRoot, TokenError};
 
 use crate::certificate::WebhookKey;
 use crate::values::{JoinValues, Layers, MeshValues, Monitoring, Resources, Values, ValuesError};
@@ -148,6 +148,19 @@ pub struct InstallOptions {
     pub resources: Resources,
     /// Token and brokers to join with. `None` if the Secret is created in another way.
     pub join: Option<JoinSecret>,
+    /// The clusterset to join with a secret of the cluster, instead of a token.
+    pub join_by_hash: Option<JoinByHash>,
+}
+
+/// The public values with which a cluster joins once the settings have the hash of its secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinByHash {
+    /// What the brokers must present.
+    pub root: PinnedRoot,
+    /// API addresses of the brokers.
+    pub brokers: Vec<HostPort>,
+    /// Replace an existing member with the same id.
+    pub replace: bool,
 }
 
 /// How the cluster's DNS reaches Tombolo's DNS server.
@@ -242,6 +255,7 @@ impl InstallOptions {
         for namespace in &denied_namespaces {
             Label::parse(namespace).map_err(invalid_name("deniedNamespaces"))?;
         }
+        let join_by_hash = join_by_hash(&join)?;
         let join = join_secret(join, &cluster)?;
         if let (Some(range), false) = (gateway.client_ranges.first(), network_policy) {
             return Err(invalid_choice(
@@ -324,6 +338,7 @@ impl InstallOptions {
             webhook: None,
             resources: pods::resources(resources)?,
             join,
+            join_by_hash,
             cluster,
         })
     }
@@ -367,8 +382,31 @@ fn node_agent(mesh: &MeshValues) -> Result<Option<String>, OptionError> {
     }
 }
 
+fn join_by_hash(values: &JoinValues) -> Result<Option<JoinByHash>, OptionError> {
+    if values.root.is_empty() {
+        return Ok(None);
+    }
+
+    let hint = "copy the root that `tombolo ca status` prints";
+    let root = values.root.parse().ok();
+    Ok(Some(JoinByHash {
+        root: root.ok_or_else(|| invalid_choice("join.root", values.root.clone(), hint))?,
+        brokers: join_brokers(values.brokers.clone())?,
+        replace: values.replace,
+    }))
+}
+
+fn join_brokers(brokers: Vec<String>) -> Result<Vec<HostPort>, OptionError> {
+    if brokers.is_empty() {
+        let hint = "give at least one broker as IP:PORT";
+        return Err(invalid_choice("join.brokers", "empty".into(), hint));
+    }
+    addresses("join.brokers", brokers)
+}
+
 fn join_secret(values: JoinValues, cluster: &ClusterId) -> Result<Option<JoinSecret>, OptionError> {
     let JoinValues {
+        root: _,
         token,
         brokers,
         replace,
@@ -383,14 +421,7 @@ fn join_secret(values: JoinValues, cluster: &ClusterId) -> Result<Option<JoinSec
             cluster: cluster.clone(),
         });
     }
-    if brokers.is_empty() {
-        return Err(invalid_choice(
-            "join.brokers",
-            "empty".into(),
-            "give at least one broker as IP:PORT",
-        ));
-    }
-    let brokers = addresses("join.brokers", brokers)?;
+    let brokers = join_brokers(brokers)?;
     Ok(Some(JoinSecret {
         token: token.trim().to_owned(),
         brokers,
@@ -520,6 +551,7 @@ pub(crate) mod tests {
             ("gateway: {advertise: [host]}", "gateway.advertise is 'host'"),
             ("dns: {clusterIP: ten}", "dns.clusterIP is 'ten'"),
             ("dns: {internal: {enabled: true}}", "dns.internal.address is ''"),
+            ("join: {root: prod, brokers: ['1.2.3.4:7400']}", "join.root"),
             ("join: {token: x, brokers: ['1.2.3.4:7400']}", "join.token"),
             ("mesh: {istioKinds: true}", "set mesh.enabled to true"),
             ("mesh: {edge: true}", "set mesh.enabled to true"),

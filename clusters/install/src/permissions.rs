@@ -1,11 +1,13 @@
 //! The required RBAC permissions, with reasons. Used for the RBAC objects, for `tombolo install
 //! --explain-rbac`, and to check the permissions of the user who runs an installation.
 
+mod broker_chart;
 mod edge;
 mod node_mode;
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
+pub use self::broker_chart::BROKER_CHART;
 pub use self::edge::{EDGE, EDGE_INSTALLER};
 pub use self::node_mode::{NODE_MODE, NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS};
 
@@ -260,7 +262,7 @@ pub const AGENT: &[Permission] = &[
         resources: &["secrets"],
         names: &["tombolo-join"],
         verbs: READ_VERBS,
-        why: "reads the join token",
+        why: "reads the join token, or the secret to join with",
     },
     Permission {
         scope: Scope::Own,
@@ -327,7 +329,7 @@ pub const AGENT: &[Permission] = &[
         resources: &["secrets", "configmaps"],
         names: &[],
         verbs: &["create"],
-        why: "creates the Secret for the identity, and the ConfigMaps for released gateway ports, the settings of sidecars and the stored state",
+        why: "creates the Secrets for the identity and for joining, and the ConfigMaps for released gateway ports, the settings of sidecars and the stored state",
     },
 ];
 

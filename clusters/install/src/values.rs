@@ -50,6 +50,9 @@ pub enum ValuesError {
     /// An unknown key, or a value of the wrong type.
     #[error("{0}; clusters/chart/values.yaml lists every option")]
     Shape(String),
+    /// The same in the options of the brokers.
+    #[error("{0}; clusters/broker-chart/values.yaml lists every option")]
+    BrokerShape(String),
 }
 
 /// All options, in the format of the YAML file.
@@ -233,6 +236,8 @@ impl ContainerResources {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct JoinValues {
+    #[serde(default)]
+    pub(crate) root: String,
     pub(crate) token: String,
     pub(crate) brokers: Vec<String>,
     pub(crate) replace: bool,

@@ -170,6 +170,7 @@ fn chart_and_print_create_the_same_objects() {
         "node-mode.yaml",
         "edge.yaml",
         "autoscaled.yaml",
+        "join-hash.yaml",
     ] {
         check(&[case(name)]);
     }

@@ -230,6 +230,24 @@ async fn from_join_to_leave(version: Version) {
         .await
         .expect_err("refused");
     assert!(refused.to_string().contains("--evicted"), "{refused}");
+
+    // A member ignores a token, so one of another clusterset is refused.
+    let property = "---\n{apiVersion: about.k8s.io/v1beta1, kind: ClusterProperty, spec: {value: old-aaaa2222},\n\
+        metadata: {name: clusterset.k8s.io, labels: {app.kubernetes.io/managed-by: tombolo}}}";
+    test_cluster.apply(property).await;
+    let refused = join(&cluster, &survey, &request("{}"), &mut progress.clone())
+        .await
+        .expect_err("refused");
+    assert!(
+        refused
+            .to_string()
+            .contains("a member of the clusterset old-aaaa2222"),
+        "{refused}"
+    );
+    test_cluster
+        .kubectl("delete clusterproperty clusterset.k8s.io")
+        .await;
+
     let refused = leave(&cluster, &leave_request(true), &mut progress.clone())
         .await
         .expect_err("refused");

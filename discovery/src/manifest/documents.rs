@@ -21,7 +21,7 @@ pub(super) struct Part<'a> {
 ///
 /// # Errors
 /// The first line that cannot be decoded.
-pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Problem> {
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, (u32, String)> {
     let text = decode_characters(bytes)?;
     // Line ends of old Macs.
     let has_only_returns = text.contains('\r') && !text.contains('\n');

@@ -14,8 +14,9 @@ use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_trust::shell::files::{FileError, IdentityDir, PENDING_KEY_FILE};
 use tombolo_trust::{
-    CertificateDer, Intermediate, JoinToken, Permit, PrivateKeyDer, TokenError, TrustError, WallClock,
-    client_config, csr_of, new_key_and_csr, pinned_client_config, pinned_root,
+    CertificateDer, Intermediate, JoinSecret, JoinToken, Permit, PinnedRoot, PrivateKeyDer, TokenError,
+    TokenId, TrustError, WallClock, client_config, csr_of, new_key_and_csr, pinned_client_config,
+    pinned_root,
 };
 use tombolo_wire::local::ClusterSite;
 use tombolo_wire::refusal::CLOCK;
@@ -41,14 +42,62 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Arguments of `tombolo join`.
 #[derive(Debug)]
 pub struct JoinArgs {
-    /// The join token.
-    pub token: String,
+    /// What admits the cluster.
+    pub credential: JoinCredential,
     /// Brokers to try, in this order.
     pub brokers: Vec<HostPort>,
     /// The cluster's configuration.
     pub config: Config,
     /// Whether to replace a member with the same id.
     pub replace: bool,
+}
+
+/// What a cluster presents to the brokers.
+#[derive(Debug)]
+pub enum JoinCredential {
+    /// The text of a join token.
+    Token(String),
+    /// A secret whose hash is in the settings of the clusterset with this root.
+    Secret(JoinSecret, PinnedRoot),
+}
+
+/// A [`JoinCredential`] that is ready to be sent.
+struct Proof {
+    id: TokenId,
+    root: PinnedRoot,
+    /// The fields of the request that carry it.
+    request: v1::JoinRequest,
+}
+
+impl Proof {
+    fn new(credential: JoinCredential, cluster: &ClusterId) -> Result<Self, JoinError> {
+        let mut request = v1::JoinRequest::default();
+
+        let (id, root) = match credential {
+            JoinCredential::Secret(secret, root) => {
+                request.join_secret = secret.as_bytes().to_vec().into();
+                (TokenId::of_hash(&secret.hash()), root)
+            }
+            JoinCredential::Token(text) => {
+                let token = JoinToken::parse(&text)?;
+                if token.cluster() != cluster {
+                    return Err(JoinError::TokenOfOther {
+                        token: token.cluster().clone(),
+                        config: cluster.clone(),
+                    });
+                }
+
+                request.token_secret = token.secret().to_vec().into();
+                let root = PinnedRoot {
+                    trust_domain: token.trust_domain().clone(),
+                    key: token.root_pin(),
+                };
+                (token.id(), root)
+            }
+        };
+        request.token_id = id.to_string();
+        Ok(Self { id, root, request })
+    }
 }
 
 /// Result of a successful join.
@@ -89,6 +138,9 @@ pub enum JoinError {
     /// The token is used, expired, revoked or unknown, or its secret is wrong.
     #[error("the broker refused the token: {reason}")]
     TokenRefused { reason: String },
+    /// The settings do not have the hash of the secret yet.
+    #[error("{reason}")]
+    HashUnknown { reason: String },
     #[error("{reason}")]
     DuplicateId { reason: String },
     #[error("{reason}")]
@@ -109,7 +161,7 @@ pub enum JoinError {
     Disk { path: PathBuf, source: std::io::Error },
 }
 
-/// Joins the clusterset of `args.token`. Creates a key, lets a broker with the pinned root sign the cluster's intermediate, and
+/// Joins the clusterset of `args.credential`. Creates a key, lets a broker with the pinned root sign the cluster's intermediate, and
 /// writes the identity files. The key never leaves this machine.
 ///
 /// # Errors
@@ -121,19 +173,13 @@ pub fn join<'a>(args: JoinArgs, seams: &'a Seams) -> BoxFuture<'a, Result<JoinRe
 
 async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, JoinError> {
     let JoinArgs {
-        token,
+        credential,
         brokers,
         config,
         replace,
     } = args;
-    let token = JoinToken::parse(token.trim())?;
     let site = &config.site;
-    if token.cluster() != &site.cluster {
-        return Err(JoinError::TokenOfOther {
-            token: token.cluster().clone(),
-            config: site.cluster.clone(),
-        });
-    }
+    let proof = Proof::new(credential, &site.cluster)?;
     let dir = IdentityDir::new(site.data_dir.join(IDENTITY_DIR));
     if !replace && dir.load_chain_and_key().is_ok() {
         return Err(JoinError::AlreadyJoined {
@@ -145,7 +191,7 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
         return Err(JoinError::NoBrokers);
     }
     // If a reply was lost, the broker repeats it for the same token and key. With another key, the token counts as used.
-    let (key, csr) = match dir.load_pending_key(token.id())? {
+    let (key, csr) = match dir.load_pending_key(proof.id)? {
         Some(key) => {
             let csr = csr_of(&key)?;
             (key, csr)
@@ -157,8 +203,6 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
 
     let request = v1::JoinRequest {
         protocol_version: PROTOCOL_VERSION,
-        token_id: token.id().to_string(),
-        token_secret: token.secret().to_vec().into(),
         cluster: site.cluster.to_string(),
         locality: Some((&site.locality).into()),
         network: site.network.to_string(),
@@ -169,15 +213,16 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
             .map(ToString::to_string)
             .collect(),
         csr: csr.to_vec().into(),
-        unix_ms: unix_ms(seams.clock.wall()),
         replace,
+        ..proof.request
     };
 
     let mut unreached = Vec::new();
     let mut foreign = Vec::new();
+    let mut waiting = None;
     for broker in ip_addresses(&brokers, &mut unreached).await {
         let clock = Some(WallClock::new(seams.wall()));
-        let config = pinned_client_config(token.trust_domain().clone(), token.root_pin(), clock, ALPN);
+        let config = pinned_client_config(proof.root.trust_domain.clone(), proof.root.key, clock, ALPN);
         let BrokerChannel { channel, certs } = match connect(seams, config, broker).await {
             Ok(connected) => connected,
             // The address of a former broker may belong to someone else now.
@@ -192,7 +237,7 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
                 continue;
             }
         };
-        dir.save_pending_key(token.id(), &key)?;
+        dir.save_pending_key(proof.id, &key)?;
         let mut client = MembershipClient::new(channel);
         let request = v1::JoinRequest {
             unix_ms: unix_ms(seams.clock.wall()),
@@ -202,6 +247,11 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
             Ok(Ok(reply)) => reply.into_inner(),
             Ok(Err(status)) if is_retryable(status.code()) => {
                 unreached.push((broker.into(), status.message().to_owned()));
+                continue;
+            }
+            // This broker may lag, or be cut off from the others.
+            Ok(Err(status)) if status.code() == Code::NotFound => {
+                waiting = Some(refusal(broker, &status));
                 continue;
             }
             Ok(Err(status)) => return Err(refusal(broker, &status)),
@@ -226,13 +276,15 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
                 .filter(|broker| broker.ip().is_none())
                 .collect(),
         };
-        return install_identity(admission, &token, &key, site, seams).await;
+        return install_identity(admission, &proof.root, &key, site, seams).await;
     }
 
     // A broker that may still return is worth another try, so its failure decides.
     let are_all_foreign = foreign.len() == unreached.len();
     let first_foreign = foreign.into_iter().next().filter(|_| are_all_foreign);
-    Err(first_foreign.unwrap_or(JoinError::NoneReached(unreached)))
+    Err(waiting
+        .or(first_foreign)
+        .unwrap_or(JoinError::NoneReached(unreached)))
 }
 
 /// The answer of the broker that has admitted the cluster.
@@ -248,7 +300,7 @@ struct Admission {
 /// Checks the admission, and writes the identity files.
 async fn install_identity(
     admission: Admission,
-    token: &JoinToken,
+    pinned: &PinnedRoot,
     key: &PrivateKeyDer<'_>,
     site: &ClusterSite,
     seams: &Seams,
@@ -260,7 +312,7 @@ async fn install_identity(
         names,
     } = admission;
     let bad = |reason: String| JoinError::BadReply { broker, reason };
-    let root = pinned_root(&certs, &token.root_pin())
+    let root = pinned_root(&certs, &pinned.key)
         .ok_or_else(|| bad("its certificate chain lacks the root that the token pins".to_owned()))?;
     let trust = reply
         .trust
@@ -278,7 +330,7 @@ async fn install_identity(
     let certificate = CertificateDer::from(reply.intermediate.to_vec());
     let intermediate =
         Intermediate::load(certificate.clone(), key).map_err(|error| bad(error.to_string()))?;
-    if intermediate.cluster() != &site.cluster || intermediate.trust_domain() != token.trust_domain() {
+    if intermediate.cluster() != &site.cluster || *intermediate.trust_domain() != pinned.trust_domain {
         return Err(bad(format!(
             "its certificate is for cluster {}",
             intermediate.cluster()
@@ -291,7 +343,7 @@ async fn install_identity(
 
     let membership = Membership {
         cluster: site.cluster.clone(),
-        trust_domain: token.trust_domain().to_string(),
+        trust_domain: pinned.trust_domain.to_string(),
         brokers: if reply.brokers.is_empty() {
             vec![broker.to_string()]
         } else {
@@ -455,6 +507,7 @@ fn refusal(broker: SocketAddr, status: &Status) -> JoinError {
     let reason = status.message().to_owned();
     match status.code() {
         Code::Unauthenticated => JoinError::TokenRefused { reason },
+        Code::NotFound => JoinError::HashUnknown { reason },
         Code::AlreadyExists => JoinError::DuplicateId { reason },
         Code::FailedPrecondition | Code::OutOfRange if reason.contains(CLOCK) => {
             JoinError::ClockSkew { reason }

@@ -66,7 +66,7 @@ impl Site {
 
     pub(crate) fn args(&self, token: &str, broker: SocketAddr) -> JoinArgs {
         JoinArgs {
-            token: token.to_owned(),
+            credential: tombolo_discovery::JoinCredential::Token(token.to_owned()),
             brokers: vec![broker.into()],
             config: self.config.clone(),
             replace: false,

@@ -23,6 +23,7 @@ pub mod pods;
 pub mod policy;
 pub mod priority;
 pub mod remote_calls;
+pub mod settings;
 pub mod share;
 pub mod snapshot;
 pub mod steering;

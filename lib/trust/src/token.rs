@@ -16,6 +16,7 @@ use std::str::FromStr;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use data_encoding::BASE64URL_NOPAD;
+use tombolo_clusterset::model::settings::JoinHash;
 use tombolo_clusterset::{ClusterId, NameError};
 
 use crate::fingerprint::{Fingerprint, sha256};
@@ -107,6 +108,12 @@ impl TokenId {
     #[must_use]
     pub const fn from_bytes(bytes: [u8; ID_LEN]) -> Self {
         Self(bytes)
+    }
+
+    /// The id under which the brokers keep `hash` like a token: its first bytes.
+    #[must_use]
+    pub fn of_hash(hash: &JoinHash) -> Self {
+        Self(std::array::from_fn(|at| hash.0[at]))
     }
 
     /// The bytes of the id.

@@ -4,12 +4,11 @@ pub(crate) mod stage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{env, thread};
 
 use serde_json::{Value, json};
-use tombolo_test_support::isolated;
-use tombolo_test_support::{Finished, MeasuredShare, Running, eventually, throughout, time_limit, within};
+use tombolo_test_support::{Finished, MeasuredShare, eventually, throughout, time_limit, within};
 
 use self::stage::{Call, IN_AKS, Stage, Stoppable, ask, call, export};
 use crate::brokers::leader;
@@ -281,20 +280,9 @@ mod earlier {
     #[test]
     #[ignore = "needs an earlier release; `make earlier` runs it"]
     fn a_drain_names_members_that_are_too_old_and_leaves_them_working() {
-        let binary = env::var_os("TOMBOLO_EARLIER_BIN").expect("TOMBOLO_EARLIER_BIN is an earlier `tombolo`");
         let stage = Stage::start("{}");
         let addresses = [AKS, GKE].map(|cluster| stage.addresses(cluster));
-        let _earlier = ["agent", "gateway", "sidecar"].map(|role| {
-            stage.clusterset.kill(GKE, Some(role), HOLD);
-            let mut command = isolated(&binary);
-            command.args([role, "--config"]);
-            command.arg(stage.clusterset.earlier_config(GKE));
-            command.env(
-                "TOMBOLO_CLUSTER_DATA_DIR",
-                stage.clusterset.data_dir().join("clusters").join(GKE),
-            );
-            Running::start(&mut command)
-        });
+        let _earlier = stage.run_earlier_release(GKE);
         within(3 * LIMIT, "the brokers know the earlier agent", || {
             let preview = stage
                 .clusterset

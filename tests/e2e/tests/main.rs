@@ -23,6 +23,7 @@ mod refusals;
 mod repeats;
 mod requests;
 mod restarts;
+mod settings;
 mod shop;
 mod stored;
 mod transparency;

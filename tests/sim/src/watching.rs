@@ -51,13 +51,15 @@ pub fn next_events(
         CatchUp::Changes(mut keys) => {
             keys.extend(uncommitted.cloned().map(EntryKey::Member));
             let base = (watcher.takes_changes && !watcher.is_new).then_some(revision);
-            let changed = keys.iter().map(|key| render(state, key, base, uncommitted));
+            let changed = keys
+                .iter()
+                .filter_map(|key| render(state, key, base, uncommitted));
             changed.chain([Event::Progress(progress)]).collect::<Vec<_>>()
         }
         CatchUp::Compacted => {
             let init = Event::Init(v1::WatchInit { incarnation: at.0 });
             let all = all_keys(state);
-            let entries = all.iter().map(|key| render(state, key, None, uncommitted));
+            let entries = all.iter().filter_map(|key| render(state, key, None, uncommitted));
             std::iter::once(init)
                 .chain(entries)
                 .chain([Event::InitDone(progress)])
@@ -69,13 +71,21 @@ pub fn next_events(
 }
 
 /// Creates the event for an entry.
-fn render(state: &State, key: &EntryKey, base: Option<u64>, uncommitted: Option<&ClusterId>) -> Event {
+fn render(
+    state: &State,
+    key: &EntryKey,
+    base: Option<u64>,
+    uncommitted: Option<&ClusterId>,
+) -> Option<Event> {
     match key {
         EntryKey::Member(cluster) if uncommitted == Some(cluster) && state.members.contains_key(cluster) => {
             let mut member = state.members[cluster].clone();
             member.view.lease = Lease::Lost;
-            Event::Apply(v1::WatchApply::new(member_entry(&member), state.applied))
+            Some(Event::Apply(v1::WatchApply::new(
+                member_entry(&member),
+                state.applied,
+            )))
         }
-        _ => EntryValue::of(state, key).event_since(base, state.applied),
+        _ => EntryValue::of(state, key, None).map(|value| value.event_since(base, state.applied)),
     }
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
-use tombolo_trust::{SecretHash, TokenId};
+use tombolo_clusterset::model::settings::JoinHash;
+use tombolo_trust::{JoinSecret, SecretHash, TokenId};
 use tombolo_wire::v1;
 use tombolo_wire::v1::membership_server::Membership;
 use tonic::{Code, Request, Response, Status};
@@ -34,18 +35,42 @@ impl MembershipService {
         Self { broker }
     }
 
-    /// Checks that the caller holds the token, before the root signs anything. A refusal is repeated after a
+    /// Checks that the caller holds the token of `request`, before the root signs anything. A refusal is repeated after a
     /// catch-up, see [`Self::admit`].
-    async fn check_holder(&self, token: TokenId, hash: &[u8; 32], cluster: &ClusterId) -> Result<(), Status> {
+    async fn check_token(
+        &self,
+        request: &v1::JoinRequest,
+        cluster: &ClusterId,
+        source: Option<IpAddr>,
+    ) -> Result<(TokenId, [u8; 32]), Status> {
+        let token = TokenId::parse(&request.token_id).ok_or_else(|| {
+            Status::invalid_argument("field token_id: not 16 hexadecimal digits; copy the whole token again")
+        })?;
+        let hash = *SecretHash::of(&token, &request.token_secret).as_bytes();
         let check = || {
             self.broker
-                .read(|state| state.check_token_holder(token, hash, cluster).map(drop))
+                .read(|state| state.check_token_holder(token, &hash, cluster).map(drop))
         };
-        if check().is_ok() {
-            return Ok(());
+
+        if check().is_err() {
+            let caught_up = self.broker.catch_up().await;
+            caught_up
+                .and_then(|()| check().map_err(status_of))
+                .inspect_err(|refusal| self.record_failed_join(source, refusal))?;
         }
-        self.broker.catch_up().await?;
-        check().map_err(|refusal| refused(refusal.class(), refusal.to_string()))
+        Ok((token, hash))
+    }
+
+    /// Checks that the settings have the hash of the caller's secret. A cluster asks again and again until they do. So this reads only
+    /// the local state, and counts no failed join. Otherwise waiting clusters would lock out others behind the same address.
+    fn check_hash(&self, hash: &JoinHash, cluster: &ClusterId) -> Result<(TokenId, [u8; 32]), Status> {
+        let token = TokenId::of_hash(hash);
+        let checked = self.broker.read(|state| {
+            let holder = state.check_token_holder(token, &hash.0, cluster).map(drop);
+            holder.map_err(|refusal| state.refusal_for_hash(refusal, cluster, hash))
+        });
+
+        checked.map(|()| (token, hash.0)).map_err(status_of)
     }
 
     /// Checks that `source` has not had too many failed joins. This slows down token guessing; each guess costs the
@@ -75,19 +100,24 @@ impl MembershipService {
 
     /// Checks whether a join is allowed. Before it is refused, this broker catches up, because the token may be newer
     /// than its state.
-    async fn admit(&self, join: &Join) -> Result<Admission, Status> {
-        if let Ok(admission) = self.check(join) {
+    async fn admit(&self, join: &Join, hash: Option<&JoinHash>) -> Result<Admission, Status> {
+        if let Ok(admission) = self.check(join, hash) {
             return Ok(admission);
         }
         self.broker.catch_up().await?;
-        self.check(join)
-            .map_err(|refusal| refused(refusal.class(), refusal.to_string()))
+        self.check(join, hash).map_err(status_of)
     }
 
-    fn check(&self, join: &Join) -> Result<Admission, Refusal> {
+    /// `hash` is that of the caller's secret, if it has no token.
+    fn check(&self, join: &Join, hash: Option<&JoinHash>) -> Result<Admission, Refusal> {
         let wall = self.broker.unix_ms();
-        self.broker
-            .read(|state| state.check_join(join, state.clock_ms.max(wall), wall))
+        self.broker.read(|state| {
+            let checked = state.check_join(join, state.clock_ms.max(wall), wall);
+            checked.map_err(|refusal| match hash {
+                Some(hash) => state.refusal_for_hash(refusal, &join.cluster, hash),
+                None => refusal,
+            })
+        })
     }
 }
 
@@ -95,13 +125,14 @@ impl MembershipService {
 impl Membership for MembershipService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinReply>, Status> {
         let source = request.extensions().get::<Caller>().map(|caller| caller.source);
-        self.check_failed_joins(source)?;
         let request = request.into_inner();
+        let join_hash = join_hash(&request)?;
+        if join_hash.is_none() {
+            self.check_failed_joins(source)?;
+        }
+
         check_version(request.protocol_version)?;
         let cluster = cluster_id("cluster", &request.cluster)?;
-        let token = TokenId::parse(&request.token_id).ok_or_else(|| {
-            Status::invalid_argument("field token_id: not 16 hexadecimal digits; copy the whole token again")
-        })?;
         let description = description(&v1::PublishDescribe {
             locality: request.locality.clone(),
             network: request.network.clone(),
@@ -113,10 +144,11 @@ impl Membership for MembershipService {
         })
         .map_err(invalid)?;
         check_csr(&request.csr)?;
-        let hash = *SecretHash::of(&token, &request.token_secret).as_bytes();
-        self.check_holder(token, &hash, &cluster)
-            .await
-            .inspect_err(|refusal| self.record_failed_join(source, refusal))?;
+
+        let (token, hash) = match &join_hash {
+            Some(hash) => self.check_hash(hash, &cluster)?,
+            None => self.check_token(&request, &cluster, source).await?,
+        };
         let trust = self.broker.trust()?;
         let issued = self
             .broker
@@ -133,7 +165,7 @@ impl Membership for MembershipService {
             issued,
         };
         // Only requests with a valid token may write to the log.
-        self.admit(&join).await?;
+        self.admit(&join, join_hash.as_ref()).await?;
         let intermediate = certificate(self.broker.decide(Command::Join(Box::new(join))).await?.0)?;
         tracing::info!(%cluster, %token, replace, "cluster joined");
         let trust = bundle(&self.broker.trust()?);
@@ -190,6 +222,21 @@ impl Membership for MembershipService {
         tracing::info!(%cluster, "cluster left");
         Ok(Response::new(v1::LeaveReply { log_index }))
     }
+}
+
+/// The hash of the secret in `request`. None if it has a token instead.
+fn join_hash(request: &v1::JoinRequest) -> Result<Option<JoinHash>, Status> {
+    if request.join_secret.is_empty() {
+        return Ok(None);
+    }
+
+    let secret = JoinSecret::new(&request.join_secret);
+    let secret = secret.map_err(|error| Status::invalid_argument(format!("field join_secret: {error}")))?;
+    Ok(Some(secret.hash()))
+}
+
+fn status_of(refusal: Refusal) -> Status {
+    refused(refusal.class(), refusal.to_string())
 }
 
 fn check_csr(csr: &Bytes) -> Result<(), Status> {

@@ -4,6 +4,7 @@ mod chains;
 mod domains;
 mod operators;
 mod root;
+mod settings;
 mod steering;
 
 use std::collections::BTreeSet;
@@ -114,14 +115,13 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
+        let by = administrator(&self.broker, &request).await?;
         let id = TokenId::parse(&request.get_ref().token_id).ok_or_else(|| {
             Status::invalid_argument("field token_id: not 16 hexadecimal digits; see `tombolo token list`")
         })?;
-        self.broker
-            .commit(Command::RevokeToken { id })
-            .await
-            .map(Response::new)
+        let committed = self.broker.commit(Command::RevokeToken { id }).await?;
+        tracing::info!(operator = %by, token = %id, "join token revoked");
+        Ok(Response::new(committed))
     }
 
     async fn evict(&self, request: Request<v1::EvictRequest>) -> Result<Response<v1::EvictReply>, Status> {
@@ -148,36 +148,39 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::SetGrantRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
+        let by = administrator(&self.broker, &request).await?;
         let request = request.into_inner();
         let key = service_key("key", request.key.as_ref()).map_err(invalid)?;
         let exporter = cluster_id("exporter", &request.exporter)?;
         let importers = clusters("importers", &request.importers)?;
         let importers = (!request.clear).then_some(importers);
-        self.broker
-            .commit(Command::SetGrant {
-                key,
-                exporter,
-                importers,
-            })
-            .await
-            .map(Response::new)
+        let command = Command::SetGrant {
+            key: key.clone(),
+            exporter,
+            importers: importers.clone(),
+        };
+        let committed = self.broker.commit(command).await?;
+        tracing::info!(operator = %by, service = %key, exporter = request.exporter, ?importers, "grant changed");
+        Ok(Response::new(committed))
     }
 
     async fn set_reservation(
         &self,
         request: Request<v1::SetReservationRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
+        let by = administrator(&self.broker, &request).await?;
         let request = request.into_inner();
         let namespace = Namespace::parse(&request.namespace)
             .map_err(|error| Status::invalid_argument(format!("field namespace: {error}")))?;
         let named = clusters("clusters", &request.clusters)?;
         let clusters = (!request.clear).then_some(named);
-        self.broker
-            .commit(Command::Reserve { namespace, clusters })
-            .await
-            .map(Response::new)
+        let command = Command::Reserve {
+            namespace,
+            clusters: clusters.clone(),
+        };
+        let committed = self.broker.commit(command).await?;
+        tracing::info!(operator = %by, namespace = request.namespace, exporters = ?clusters, "reservation changed");
+        Ok(Response::new(committed))
     }
 
     async fn group_status(
@@ -251,7 +254,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::AddBrokerRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
+        let by = administrator(&self.broker, &request).await?;
         let request = request.into_inner();
         if !request.kek_proof.is_empty() && !self.broker.authority.has_key_of(&request.kek_proof) {
             return Err(Status::invalid_argument(
@@ -263,20 +266,20 @@ impl Operator for OperatorService {
             api: ip_and_port("api_address", &request.api_address)?,
             peer: ip_and_port("peer_address", &request.peer_address)?,
         };
-        self.broker
-            .commit(Command::AddBroker {
-                id: request.id,
-                addresses,
-            })
-            .await
-            .map(Response::new)
+        let command = Command::AddBroker {
+            id: request.id,
+            addresses,
+        };
+        let committed = self.broker.commit(command).await?;
+        tracing::info!(operator = %by, broker = request.id, api = request.api_address, "broker added");
+        Ok(Response::new(committed))
     }
 
     async fn set_broker_address(
         &self,
         request: Request<v1::SetBrokerAddressRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
+        let by = administrator(&self.broker, &request).await?;
         let request = request.into_inner();
 
         let name = (!request.dns_name.is_empty()).then(|| request.dns_name.parse::<DnsName>());
@@ -287,20 +290,20 @@ impl Operator for OperatorService {
                 .transpose()
                 .map_err(|error| Status::invalid_argument(format!("field dns_name: {error}")))?,
         };
-        self.broker.commit(command).await.map(Response::new)
+        let committed = self.broker.commit(command).await?;
+        tracing::info!(operator = %by, broker = request.id, api = request.api_address, dns_name = request.dns_name, "address of a broker changed");
+        Ok(Response::new(committed))
     }
 
     async fn remove_broker(
         &self,
         request: Request<v1::RemoveBrokerRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
-        self.broker
-            .commit(Command::RemoveBroker {
-                id: request.get_ref().id,
-            })
-            .await
-            .map(Response::new)
+        let by = administrator(&self.broker, &request).await?;
+        let id = request.get_ref().id;
+        let committed = self.broker.commit(Command::RemoveBroker { id }).await?;
+        tracing::info!(operator = %by, broker = id, "broker removed");
+        Ok(Response::new(committed))
     }
 
     async fn backup(&self, request: Request<v1::BackupRequest>) -> Result<Response<Chunks>, Status> {
@@ -471,13 +474,11 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::StopDrillRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
-        self.broker
-            .commit(Command::StopDrill {
-                id: DrillId(request.get_ref().drill),
-            })
-            .await
-            .map(Response::new)
+        let by = administrator(&self.broker, &request).await?;
+        let id = DrillId(request.get_ref().drill);
+        let committed = self.broker.commit(Command::StopDrill { id }).await?;
+        tracing::info!(operator = %by, drill = id.0, "drill stopped");
+        Ok(Response::new(committed))
     }
 
     async fn drill_report(
@@ -533,12 +534,11 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::DrainRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
+        let by = administrator(&self.broker, &request).await?;
         let cluster = cluster_id("cluster", &request.get_ref().cluster)?;
-        self.broker
-            .commit(Command::CancelDrain { cluster })
-            .await
-            .map(Response::new)
+        let committed = self.broker.commit(Command::CancelDrain { cluster }).await?;
+        tracing::info!(operator = %by, cluster = request.get_ref().cluster, "drain cancelled");
+        Ok(Response::new(committed))
     }
 
     async fn drain_status(
@@ -572,16 +572,40 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::SetClusterRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
-        self.change_cluster(request.get_ref()).await.map(Response::new)
+        let by = administrator(&self.broker, &request).await?;
+        self.change_cluster(&by, request.get_ref())
+            .await
+            .map(Response::new)
     }
 
     async fn set_confinement(
         &self,
         request: Request<v1::Confinement>,
     ) -> Result<Response<v1::Committed>, Status> {
-        administrator(&self.broker, &request).await?;
-        self.change_confinement(request.get_ref())
+        let by = administrator(&self.broker, &request).await?;
+        self.change_confinement(&by, request.get_ref())
+            .await
+            .map(Response::new)
+    }
+
+    async fn get_settings(
+        &self,
+        request: Request<v1::GetSettingsRequest>,
+    ) -> Result<Response<v1::GetSettingsReply>, Status> {
+        operator(&self.broker, &request)?;
+        self.catch_up().await?;
+        Ok(Response::new(self.current_settings()))
+    }
+
+    async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyReply>, Status> {
+        let by = if request.get_ref().dry_run {
+            let name = operator(&self.broker, &request)?;
+            self.catch_up().await?;
+            name
+        } else {
+            administrator(&self.broker, &request).await?
+        };
+        self.apply_settings(&by, request.into_inner())
             .await
             .map(Response::new)
     }

@@ -60,7 +60,7 @@ pub(super) fn watch(
         Authorization::Member { cluster, .. } => Some(cluster.clone()),
         Authorization::Operator(_) => None,
     };
-    let place = broker.watchers.admit(watcher).map_err(|full| {
+    let place = broker.watchers.admit(watcher.clone()).map_err(|full| {
         Status::resource_exhausted(format!(
             "watch streams of this broker: {full}; watch another broker"
         ))
@@ -75,6 +75,7 @@ pub(super) fn watch(
         let sender = EventSender {
             broker,
             events: events.clone(),
+            watcher,
             sends_confinements: request.confinements,
             sends_endpoint_changes: request.endpoint_changes,
         };
@@ -97,6 +98,7 @@ pub(super) fn full_state(broker: &Arc<Broker>) -> Events {
     let sender = EventSender {
         broker: Arc::clone(broker),
         events,
+        watcher: None,
         sends_confinements: true,
         sends_endpoint_changes: false,
     };
@@ -139,6 +141,7 @@ pub(super) fn not_a_member(cluster: &ClusterId) -> Status {
 struct EventSender {
     broker: Arc<Broker>,
     events: mpsc::Sender<EventGroup>,
+    watcher: Watcher,
     /// Agents of earlier releases would report them as invalid entries.
     sends_confinements: bool,
     /// Whether the watcher can apply changes of single endpoints.
@@ -226,7 +229,7 @@ impl EventSender {
         let is_known = |key: &&EntryKey| self.sends_confinements || !matches!(key, EntryKey::Confinement(_));
         keys.iter()
             .filter(is_known)
-            .map(|key| EntryValue::of(state, key))
+            .filter_map(|key| EntryValue::of(state, key, self.watcher.as_ref()))
             .collect()
     }
 

@@ -1,5 +1,7 @@
 //! What an operator should know about a grant or a reservation. Pure.
 
+use std::collections::BTreeSet;
+
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey};
 
 use crate::operator::BrokerRecords;
@@ -27,6 +29,32 @@ pub(super) fn unknown_export(
 
     (records.members.contains_key(exporter) && !is_known)
         .then(|| format!("{exporter} does not export {service}; see `tombolo get exports`"))
+}
+
+/// Warnings about a grant for all exporters of `service`: nobody exports it, or an export is still closed to some of the `importers`.
+pub(super) fn narrower_exports(
+    records: &BrokerRecords,
+    service: &ServiceKey,
+    importers: Option<&BTreeSet<ClusterId>>,
+) -> Vec<String> {
+    let exports = records.exports.keys().filter(|(key, _)| key == service);
+    let exporters = Vec::from_iter(exports.map(|(_, exporter)| exporter));
+    if exporters.is_empty() {
+        return vec![format!("no cluster exports {service}; see `tombolo get exports`")];
+    }
+
+    let is_narrower = |exporter: &&ClusterId| {
+        let mut wanted = records
+            .members
+            .keys()
+            .filter(|id| importers.is_none_or(|all| all.contains(*id)));
+        wanted.any(|id| !records.grants.may_import(service, exporter, id))
+    };
+    exporters
+        .into_iter()
+        .filter(is_narrower)
+        .map(|exporter| format!("a confinement or a grant of {exporter} restricts its export further; see `tombolo grant list`"))
+        .collect()
 }
 
 /// The label by which a confinement keeps the member `importer` from the services of `exporter` in `namespace`.

@@ -1,6 +1,7 @@
 //! `tombolo install broker --context`: installs or upgrades a broker group in a Kubernetes cluster.
 
 mod addresses;
+mod chart;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,20 +15,20 @@ use tokio::time::{Instant, sleep, timeout};
 use tombolo_daemon::Seams;
 use tombolo_daemon::address::HostPort;
 use tombolo_install::brokers::{
-    Addresses, BrokerOptions, BrokerPlan, BrokerValues, GroupMembers, IdentitySource, Installed, NAME,
+    Addresses, BrokerOptions, BrokerPlan, BrokerValues, GroupMembers, IdentitySource, Installed, NAME, Seed,
+    ValuesFile,
 };
 use tombolo_install::shell::brokers::{
-    UnreadyReason, api_addresses, apply_broker, credential, delete_broker, disable_bootstrap, installed,
-    preflight, prepare, start_broker, unready_reason,
+    UnreadyReason, api_addresses, apply_broker, awaits_seed, credential, delete_broker, disable_bootstrap,
+    installed, preflight, prepare, seed_broker, start_broker, unready_reason,
 };
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::platform;
 use tombolo_install::shell::progress::Progress as _;
 use tombolo_trust::shell::files::IdentityDir;
 
-pub(crate) use self::restore::receive;
 use self::restore::{Backup, check_no_brokers};
-use super::credential::store_credential;
+use super::credential::{Runner, read_folder, read_text, store_credential};
 use super::progress::ProgressLines;
 use crate::args::{InstallBroker, Target};
 use crate::commands::broker_add;
@@ -60,11 +61,21 @@ struct InstalledBrokers {
 struct AnsweringGroup {
     connector: BrokerConnector,
     group: GroupMembers,
+    trust_domain: String,
+}
+
+/// The folder for the operator's identity and the key-encryption key.
+#[derive(Debug, Clone, Copy)]
+struct Folder<'a> {
+    path: &'a Path,
+    runner: Runner,
 }
 
 pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
     let InstallBroker {
         kube,
+        values,
+        as_chart,
         clusterset,
         brokers,
         image,
@@ -83,11 +94,8 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
         None => None,
     };
 
-    let given = BrokerValues {
-        clusterset: match &backup {
-            Some(backup) => backup.clusterset(clusterset)?,
-            None => clusterset,
-        },
+    let flags = BrokerValues {
+        clusterset,
         brokers,
         image,
         pull_secrets,
@@ -99,10 +107,33 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
         source_ranges,
         ..BrokerValues::default()
     };
+    let file = values.as_deref().map(chart::read_values).transpose()?;
+    let runner = if as_chart { Runner::Chart } else { Runner::Person };
+    let out = Folder { path: &out, runner };
+
     let cluster = Cluster::connect(&kube.context, kube.kubeconfig.as_deref()).await?;
     let existing = installed(&cluster, kube.namespace.as_str()).await?;
-    if backup.is_some() {
+
+    let mut given = match (existing.chart_values().filter(|_| !as_chart), file) {
+        (None, file) => file.unwrap_or_default(),
+        (Some(text), None) if backup.is_some() => {
+            chart::parse_values("the values of the chart", text.as_bytes())?
+        }
+        (Some(_), None) if flags == BrokerValues::default() => {
+            return fetch_folder(target, &cluster, kube.namespace.as_str(), &existing, out).await;
+        }
+        (Some(_), _) => bail!(
+            "the brokers' chart owns this installation, so change its values instead. Without options, this command fetches the operator's folder"
+        ),
+    };
+    given.values = given.values.over(flags);
+
+    let trust_domain = given.trust_domain.clone();
+    if let Some(backup) = &backup {
         check_no_brokers(&cluster, &kube.namespace, &existing)?;
+        given.values.clusterset = backup.clusterset(given.values.clusterset)?;
+    } else if let Some(trust_domain) = &trust_domain {
+        chart::check_exists(trust_domain, &existing)?;
     }
 
     let platform = platform::detect(&cluster).await?;
@@ -110,14 +141,15 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
     let mut progress = ProgressLines { dry_run: false };
     let existing = preflight(&cluster, platform, &options, existing, &mut progress).await?;
     let answering = match &backup {
-        Some(backup) => restore_group(&cluster, &options, &existing, backup, &out, &mut progress).await?,
-        None => match reach(&cluster, &options, &existing, &out).await {
+        Some(backup) => restore_group(&cluster, &options, &existing, backup, out, &mut progress).await?,
+        None => match reach(&cluster, options.namespace.as_str(), &existing, out).await {
             Some(answering) => answering,
-            None => create_or_restart(&cluster, &options, &existing, &out, &mut progress).await?,
+            None => create_or_restart(&cluster, &options, &existing, out, &mut progress).await?,
         },
     };
+    chart::check_trust_domain(trust_domain.as_deref(), &answering.trust_domain)?;
 
-    let all = start_all(&cluster, &options, &answering, &out, &mut progress).await?;
+    let all = start_all(&cluster, &options, &answering, out.path, &mut progress).await?;
     let connector = BrokerConnector {
         brokers: all
             .iter()
@@ -130,6 +162,14 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
         .await?
         .host_names();
     addresses::update(&connector, &all, &host_names, &mut progress).await?;
+    chart::publish(&cluster, &options, &connector, &mut progress).await?;
+
+    if as_chart && trust_domain.is_none() {
+        progress.action_required(&format!(
+            "add `trustDomain: {}` to the values. Otherwise a rebuilt hub would begin a new clusterset",
+            answering.trust_domain
+        ));
+    }
 
     if let Some(backup) = &backup {
         progress.action_required(LOST_RESTRICTIONS);
@@ -148,6 +188,43 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
         brokers: brokers.values().map(ToString::to_string).collect(),
         identity: connector.identity,
     };
+    print(target.output, "brokers", &outcome, |outcome| match runner {
+        Runner::Person => summary(outcome),
+        Runner::Chart => format!(
+            "clusterset {} has the brokers {}",
+            outcome.clusterset,
+            outcome.brokers.join(", ")
+        ),
+    })
+}
+
+/// On an installation of the chart, the command changes nothing.
+async fn fetch_folder(
+    target: &Target,
+    cluster: &Cluster,
+    namespace: &str,
+    existing: &Installed,
+    out: Folder<'_>,
+) -> Result<()> {
+    let values: ValuesFile = chart::parse_values(
+        "the values of the chart",
+        existing.chart_values().unwrap_or_default().as_bytes(),
+    )?;
+    let identity = identity(cluster, namespace, out).await?;
+
+    // This lets the folder remember all brokers. It is of use even if none answers.
+    reach(cluster, namespace, existing, out).await;
+
+    let outcome = InstalledBrokers {
+        clusterset: values.values.clusterset.map(String::from).unwrap_or_default(),
+        context: cluster.context().to_owned(),
+        brokers: api_addresses(existing)
+            .await
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        identity,
+    };
     print(target.output, "brokers", &outcome, summary)
 }
 
@@ -159,7 +236,7 @@ async fn start_all(
     out: &Path,
     progress: &mut ProgressLines,
 ) -> Result<Vec<(u64, Addresses)>> {
-    let AnsweringGroup { connector, group } = answering;
+    let AnsweringGroup { connector, group, .. } = answering;
 
     // Read again: the first broker may have been created since.
     let after = installed(cluster, options.namespace.as_str()).await?;
@@ -172,15 +249,15 @@ async fn start_all(
     all.sort_by_key(|(id, _)| (started.contains(id), !down.contains_key(id)));
 
     for (id, addresses) in &all {
-        let origin = if started.contains(id) {
-            IdentitySource::Disk
-        } else {
-            IdentitySource::Seed(seed(connector, *id, addresses.api, addresses.peer, out).await?)
-        };
         let one = connector.for_broker(addresses.api);
         let was_reachable = started.contains(id) && one.connect().await.is_ok();
 
-        let result = start_broker(cluster, options, *id, *addresses, origin, progress).await;
+        let result = if started.contains(id) && !awaits_seed(cluster, options, *id).await? {
+            start_broker(cluster, options, *id, *addresses, IdentitySource::Disk, progress).await
+        } else {
+            let seed = seed(connector, *id, addresses.api, addresses.peer, out).await?;
+            seed_broker(cluster, options, *id, *addresses, &seed, progress).await
+        };
         result.with_context(|| match started.contains(id) && all.len() > 1 {
             true => format!("broker {id} did not become ready, so the other brokers were not changed and keep running. If its disk or node is permanently lost, run `tombolo broker remove --id {id}`, then run this command again"),
             false => format!("broker {id} did not become ready; run this command again"),
@@ -204,13 +281,15 @@ async fn restore_group(
     options: &BrokerOptions,
     existing: &Installed,
     backup: &Backup,
-    out: &Path,
+    out: Folder<'_>,
     progress: &mut ProgressLines,
 ) -> Result<AnsweringGroup> {
-    let (id, addresses) = backup.restore(cluster, options, existing, out, progress).await?;
+    let (id, addresses) = backup
+        .restore(cluster, options, existing, out.path, progress)
+        .await?;
     let connector = BrokerConnector {
         brokers: vec![addresses.api.into()],
-        identity: identity(cluster, options, out).await?,
+        identity: identity(cluster, options.namespace.as_str(), out).await?,
     };
 
     wait_until_reachable(&connector, id, progress).await?;
@@ -222,9 +301,9 @@ async fn restore_group(
 /// The group, if it answers without changes. In that case, a lost broker does not block the others.
 async fn reach(
     cluster: &Cluster,
-    options: &BrokerOptions,
+    namespace: &str,
     existing: &Installed,
-    out: &Path,
+    out: Folder<'_>,
 ) -> Option<AnsweringGroup> {
     let brokers: Vec<HostPort> = api_addresses(existing)
         .await
@@ -234,7 +313,7 @@ async fn reach(
     if brokers.is_empty() {
         return None;
     }
-    let identity = identity(cluster, options, out).await.ok()?;
+    let identity = identity(cluster, namespace, out).await.ok()?;
     ask(BrokerConnector { brokers, identity }).await
 }
 
@@ -243,17 +322,19 @@ async fn create_or_restart(
     cluster: &Cluster,
     options: &BrokerOptions,
     existing: &Installed,
-    out: &Path,
+    out: Folder<'_>,
     progress: &mut ProgressLines,
 ) -> Result<AnsweringGroup> {
     let connector = if existing.clusterset_exists() {
         restart_group(cluster, options, existing, out, progress).await?
     } else {
-        let is_used = ["operator", "kek"].iter().any(|name| out.join(name).exists());
+        let is_used = ["operator", "kek"]
+            .iter()
+            .any(|name| out.path.join(name).exists());
         if existing.started_ids().is_empty() && is_used {
             bail!(
                 "{} contains the operator identity or the `kek` of another clusterset; choose another folder with --out",
-                out.display()
+                out.path.display()
             );
         }
         create_group(cluster, options, out, progress).await?
@@ -266,7 +347,7 @@ async fn create_or_restart(
 async fn create_group(
     cluster: &Cluster,
     options: &BrokerOptions,
-    out: &Path,
+    out: Folder<'_>,
     progress: &mut ProgressLines,
 ) -> Result<BrokerConnector> {
     // Create all load balancers at once, because each takes a while.
@@ -284,7 +365,7 @@ async fn create_group(
     .await?;
     let connector = BrokerConnector {
         brokers: vec![addresses.api.into()],
-        identity: identity(cluster, options, out).await?,
+        identity: identity(cluster, options.namespace.as_str(), out).await?,
     };
     wait_until_reachable(&connector, first, progress).await?;
     disable_bootstrap(cluster, options, first, addresses, progress).await?;
@@ -324,7 +405,7 @@ async fn restart_group(
     cluster: &Cluster,
     options: &BrokerOptions,
     existing: &Installed,
-    out: &Path,
+    out: Folder<'_>,
     progress: &mut ProgressLines,
 ) -> Result<BrokerConnector> {
     let ids: Vec<u64> = existing.started_ids().into_iter().collect();
@@ -337,7 +418,7 @@ async fn restart_group(
     let mut reported = String::new();
     loop {
         let unready_brokers = unready_brokers(cluster, options, &ids).await?;
-        let identity = identity(cluster, options, out).await;
+        let identity = identity(cluster, options.namespace.as_str(), out).await;
         let is_needed =
             unready_brokers.len() == ids.len() || identity.is_err() && !unready_brokers.is_empty();
         let needs_restart = |id| {
@@ -385,7 +466,7 @@ async fn restart_group(
         if unready_brokers.is_empty() && cause != reported {
             progress.waiting(&format!(
                 "for a broker to accept the identity in {}; {cause}",
-                out.display()
+                out.path.display()
             ));
             reported = cause;
         }
@@ -439,6 +520,7 @@ async fn ask(mut connector: BrokerConnector) -> Option<AnsweringGroup> {
         }
     }
     Some(AnsweringGroup {
+        trust_domain: reply.trust_domain,
         group: GroupMembers {
             members: reply.brokers.iter().map(|broker| broker.id).collect(),
             removed: reply.removed.iter().copied().collect(),
@@ -460,22 +542,21 @@ fn summary(outcome: &InstalledBrokers) -> String {
     )
 }
 
-/// The operator's identity in `out`. If there is no valid one, copies the first operator's identity from the
-/// first broker.
-async fn identity(cluster: &Cluster, options: &BrokerOptions, out: &Path) -> Result<PathBuf> {
-    let folder = out.join("operator");
+/// The operator's identity in `out`. If there is no valid one, copies one from a broker.
+async fn identity(cluster: &Cluster, namespace: &str, out: Folder<'_>) -> Result<PathBuf> {
+    let folder = out.path.join("operator");
     let known = IdentityDir::new(&folder).load();
     let is_valid = known.is_ok_and(|known| !known.validity().is_expired(Seams::host().clock.wall()));
-    if is_valid && out.join("kek").exists() {
+    if is_valid && out.path.join("kek").exists() {
         return Ok(folder);
     }
-    let text = credential(cluster, options).await.with_context(|| {
+    let text = credential(cluster, namespace).await.with_context(|| {
         format!(
-            "{} contains no valid operator identity, and the first broker did not provide one; pass the folder with the operator's identity and the brokers' `kek` file with --out",
-            out.display()
+            "{} contains no valid operator identity, and no broker provided one; pass the folder with the operator's identity and the brokers' `kek` file with --out",
+            out.path.display()
         )
     })?;
-    store_credential(&text, out)
+    store_credential(&text, out.runner, out.path)
 }
 
 /// Deletes the local copy of a new broker's key. The key is on the broker's disk now.
@@ -495,7 +576,7 @@ async fn seed(
     api: SocketAddr,
     peer: SocketAddr,
     out: &Path,
-) -> Result<BTreeMap<String, Vec<u8>>> {
+) -> Result<Seed> {
     let folder = out.join(format!("{NAME}-{id}"));
     let request = broker_add::Request {
         id,
@@ -509,18 +590,11 @@ async fn seed(
     if !folder.join("broker.toml").exists() {
         broker_add::add(connector, &request).await?;
     }
+
     let data = folder.join("data");
-    let files = [
-        "identity/key.pem",
-        "identity/cert.pem",
-        "identity/roots.pem",
-        "kek",
-    ];
-    let mut seed = BTreeMap::new();
-    for file in files {
-        let path = data.join(file);
-        let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        seed.insert(file.replace("identity/", ""), bytes);
-    }
-    Ok(seed)
+    Ok(Seed {
+        kek: read_text(&data.join("kek"))?,
+        identity: read_folder(&data.join("identity"))?,
+        backup: Vec::new(),
+    })
 }

@@ -1,37 +1,60 @@
-//! Copies secrets between brokers in pods and the operator: the operator's identity and the key-encryption
-//! key from the first broker, and the identity files to a new broker.
+//! Copies an operator's identity and the key-encryption key from the pod of a broker to the installer.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use tombolo_daemon::Seams;
-use tombolo_install::brokers::AWAITS_BACKUP_FILE;
 use tombolo_trust::shell::files::IdentityDir;
+
+use crate::output::warn;
 
 /// Largest file to read, bytes.
 const FILE_MAX: u64 = 64 * 1024;
 
-/// The file in a broker's data directory that ends the wait for a back-up, and how often it is looked for.
-pub(super) const RESTORED_FILE: &str = "restored";
-const RESTORE_CHECK: Duration = Duration::from_millis(250);
-
-/// The files of the first broker that the operator needs.
+/// The files of a broker that the installer needs.
 #[derive(Debug, Serialize, Deserialize)]
 struct Credential {
-    /// The operator's identity.
+    /// The first operator's identity. Only the broker that has created or restored the group has it.
     operator: BTreeMap<String, String>,
+    /// The identity of the broker's own operator. Brokers before 0.7 have none.
+    #[serde(default)]
+    own_operator: BTreeMap<String, String>,
     /// The group's key-encryption key. Needed for new brokers and to restore a backup.
     kek: String,
 }
 
-/// Stores the credential printed by the first broker. Existing files are kept, because the operator may have
+/// Who runs the installer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Runner {
+    /// Keeps the folder, so it needs an identity that outlasts a broker.
+    Person,
+    /// The Job of the chart. It must still work after the first operator was revoked.
+    Chart,
+}
+
+impl Credential {
+    fn identity_for(&self, runner: Runner) -> &BTreeMap<String, String> {
+        if self.own_operator.is_empty() || (runner == Runner::Person && !self.operator.is_empty()) {
+            return &self.operator;
+        }
+
+        if runner == Runner::Person {
+            warn(
+                "this identity is that of one broker, and ends when you remove that broker; create a lasting one with `tombolo operator create`",
+            );
+        }
+        &self.own_operator
+    }
+}
+
+/// Stores the credential printed by a broker. Existing files are kept, because the operator may have
 /// renewed the certificate, unless that certificate has expired.
-pub(super) fn store_credential(text: &str, out: &Path) -> Result<PathBuf> {
+pub(super) fn store_credential(text: &str, runner: Runner, out: &Path) -> Result<PathBuf> {
     let credential: Credential = serde_json::from_str(text).context(
-        "the first broker returned an invalid credential; check that --image has the same version as this command",
+        "the broker returned an invalid credential; check that --image has the same version as this command",
     )?;
 
     let kek = out.join("kek");
@@ -50,7 +73,7 @@ pub(super) fn store_credential(text: &str, out: &Path) -> Result<PathBuf> {
     }
     let known = IdentityDir::new(&identity).load();
     let is_expired = known.is_ok_and(|known| known.validity().is_expired(Seams::host().clock.wall()));
-    for (name, content) in &credential.operator {
+    for (name, content) in credential.identity_for(runner) {
         if is_expired {
             let path = identity.join(checked_file_name(name)?);
             if path.exists() {
@@ -63,71 +86,44 @@ pub(super) fn store_credential(text: &str, out: &Path) -> Result<PathBuf> {
     Ok(identity)
 }
 
-/// `tombolo broker credential`: prints the input for [`store_credential`]. Runs in the pod of the first
-/// broker.
+/// `tombolo broker credential`: prints the input for [`store_credential`]. Runs in the pod of a broker.
 pub(crate) fn print_credential(config: &Path) -> Result<()> {
     let config = crate::roles::broker_config(config)?;
-    let folder = config.operator_path();
-    let mut operator = BTreeMap::new();
-    let entries = std::fs::read_dir(&folder).with_context(|| {
-        format!(
-            "cannot read {}; only the first broker of the clusterset has this folder",
-            folder.display()
-        )
-    })?;
+    let credential = Credential {
+        operator: read_folder(&config.operator_path())?,
+        own_operator: read_folder(&config.own_operator_path())?,
+        kek: read_text(&config.kek_path())?,
+    };
+
+    ensure!(
+        !credential.operator.is_empty() || !credential.own_operator.is_empty(),
+        "this broker has no operator's identity, because it has not joined its group yet"
+    );
+    crate::output::print_line(&serde_json::to_string(&credential)?)
+}
+
+/// The files in `folder`, by name. A missing folder has none.
+pub(super) fn read_folder(folder: &Path) -> Result<BTreeMap<String, String>> {
+    let entries = match std::fs::read_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeMap::new()),
+        entries => entries.with_context(|| format!("cannot read {}", folder.display()))?,
+    };
+
+    let mut files = BTreeMap::new();
     for entry in entries {
-        let path = entry?.path();
-        let name = path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
-        operator.insert(name, read_text(&path)?);
+        let entry = entry?;
+        files.insert(
+            entry.file_name().to_string_lossy().into_owned(),
+            read_text(&entry.path())?,
+        );
     }
-    let kek = read_text(&config.kek_path())?;
-    crate::output::print_line(&serde_json::to_string(&Credential { operator, kek })?)
-}
-
-/// `tombolo broker seed`: prepares the empty disk of a new broker, or waits until `tombolo broker receive` has done so.
-pub(crate) async fn seed(from: &Path, to: &Path) -> Result<()> {
-    if !from.join(AWAITS_BACKUP_FILE).exists() {
-        return copy_identity(from, to);
-    }
-    create_file(&to.join("kek"), read_text(&from.join("kek"))?.as_bytes())?;
-
-    while !to.join(RESTORED_FILE).exists() {
-        tokio::time::sleep(RESTORE_CHECK).await;
-    }
-    Ok(())
-}
-
-/// Copies a new broker's identity to its empty disk. Existing files are kept. The first broker has no files to copy and creates
-/// its own identity.
-fn copy_identity(from: &Path, to: &Path) -> Result<()> {
-    let identity = to.join("identity");
-    let pairs = [
-        ("kek", to.join("kek")),
-        ("roots.pem", identity.join("roots.pem")),
-        ("key.pem", identity.join("key.pem")),
-        // Write the certificate last: if it exists, all other files do too.
-        ("cert.pem", identity.join("cert.pem")),
-    ];
-    if !from.join("cert.pem").exists() {
-        return Ok(());
-    }
-    std::fs::create_dir_all(&identity).with_context(|| format!("cannot create {}", identity.display()))?;
-    for (name, path) in pairs {
-        let bytes = std::fs::read(from.join(name))
-            .with_context(|| format!("{name} is missing in the identity files of the new broker"))?;
-        create_file(&path, &bytes)?;
-    }
-    Ok(())
+    Ok(files)
 }
 
 /// Creates a file with mode 0600 unless it exists. Writes to a temporary file first, so that the file is
 /// complete even if the process is killed.
-fn create_file(path: &Path, bytes: &[u8]) -> Result<()> {
-    use std::io::{ErrorKind, Write};
+pub(super) fn create_file(path: &Path, bytes: &[u8]) -> Result<()> {
+    use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
     if path.symlink_metadata().is_ok() {
         return Ok(());
@@ -154,7 +150,7 @@ fn create_file(path: &Path, bytes: &[u8]) -> Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn read_text(path: &Path) -> Result<String> {
+pub(super) fn read_text(path: &Path) -> Result<String> {
     use std::io::Read;
     let mut text = String::new();
     let file = std::fs::File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -165,7 +161,7 @@ fn read_text(path: &Path) -> Result<String> {
 }
 
 /// Accepts only a plain file name, so that the pod's output cannot choose another path.
-fn checked_file_name(name: &str) -> Result<&str> {
+pub(super) fn checked_file_name(name: &str) -> Result<&str> {
     let is_valid = name
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
@@ -185,7 +181,7 @@ mod tests {
     fn credential_is_written_once_and_only_to_its_folder() {
         let folder = tempfile::tempdir().expect("a folder");
         let text = r#"{"operator": {"key.pem": "KEY", "brokers.json": "{}"}, "kek": "00"}"#;
-        let identity = store_credential(text, folder.path()).expect("written");
+        let identity = store_credential(text, Runner::Person, folder.path()).expect("written");
         assert_eq!(
             std::fs::read_to_string(identity.join("key.pem")).expect("read"),
             "KEY"
@@ -194,18 +190,18 @@ mod tests {
             !folder.path().join(".gitignore").exists(),
             "the folder existed before"
         );
-        store_credential(text, &folder.path().join("new")).expect("written");
+        store_credential(text, Runner::Person, &folder.path().join("new")).expect("written");
         assert!(folder.path().join("new/.gitignore").exists());
         // A renewed key must not be overwritten.
         std::fs::write(identity.join("key.pem"), "NEW").expect("written");
-        store_credential(text, folder.path()).expect("kept");
+        store_credential(text, Runner::Person, folder.path()).expect("kept");
         assert_eq!(
             std::fs::read_to_string(identity.join("key.pem")).expect("read"),
             "NEW"
         );
         for name in ["../x", "/etc/x", ".hidden", ""] {
             let text = serde_json::json!({"operator": {name: "x"}, "kek": "00"}).to_string();
-            store_credential(&text, folder.path()).expect_err(name);
+            store_credential(&text, Runner::Person, folder.path()).expect_err(name);
         }
     }
 
@@ -216,29 +212,29 @@ mod tests {
         let text = r#"{"operator": {"key.pem": "KEY"}, "kek": "00"}"#;
 
         std::fs::write(&kek, "ff").expect("written");
-        let error = store_credential(text, folder.path()).expect_err("refused");
+        let error = store_credential(text, Runner::Person, folder.path()).expect_err("refused");
         assert!(error.to_string().contains("another clusterset"), "{error}");
         assert!(!folder.path().join("operator").exists());
 
         std::fs::write(&kek, "00\r\n").expect("written");
-        store_credential(text, folder.path()).expect("the same key");
+        store_credential(text, Runner::Person, folder.path()).expect("the same key");
     }
 
     #[test]
-    fn identity_files_are_copied_only_to_an_empty_disk() {
-        let from = tempfile::tempdir().expect("a folder");
-        let to = tempfile::tempdir().expect("a folder");
-        copy_identity(from.path(), to.path()).expect("the first broker has no files to copy");
-        assert!(!to.path().join("identity").exists());
-        for name in ["kek", "roots.pem", "key.pem", "cert.pem"] {
-            std::fs::write(from.path().join(name), name).expect("written");
+    fn a_person_prefers_the_first_operator_and_the_chart_that_of_the_broker() {
+        let both = r#"{"operator": {"key.pem": "FIRST"}, "own_operator": {"key.pem": "OWN"}, "kek": "00"}"#;
+        let earlier = r#"{"operator": {"key.pem": "FIRST"}, "kek": "00"}"#;
+        let added = r#"{"operator": {}, "own_operator": {"key.pem": "OWN"}, "kek": "00"}"#;
+
+        for (text, expected) in [
+            (both, ["FIRST", "OWN"]),
+            (earlier, ["FIRST"; 2]),
+            (added, ["OWN"; 2]),
+        ] {
+            let credential: Credential = serde_json::from_str(text).expect("valid");
+            let keys =
+                [Runner::Person, Runner::Chart].map(|runner| &credential.identity_for(runner)["key.pem"]);
+            assert_eq!(keys, expected, "{text}");
         }
-        copy_identity(from.path(), to.path()).expect("planted");
-        std::fs::write(from.path().join("kek"), "another").expect("written");
-        copy_identity(from.path(), to.path()).expect("kept");
-        assert_eq!(
-            std::fs::read_to_string(to.path().join("kek")).expect("read"),
-            "kek"
-        );
     }
 }

@@ -234,7 +234,7 @@ fn agent_findings(view: &View) -> Vec<Finding> {
                 false => Finding::problem(
                     about,
                     "its agent trusts no root of the brokers, and uses its last snapshot",
-                    "if the brokers were restored, use a back-up from after the last `tombolo ca rotate`; otherwise join the cluster again",
+                    "if the brokers were restored, use a back-up from after the last `tombolo ca rotate`; otherwise run `tombolo leave --evicted` for the cluster, and join it with a new token",
                 ),
             });
         }

@@ -13,7 +13,8 @@ use tombolo_clusterset::Label;
 use super::defaults;
 use super::values::default_requests;
 use super::{
-    BrokerOptions, BrokerValues, CONFIG_KEY, OPTIONS_CONFIG_MAP, broker_id, broker_id_of_disk, name,
+    BrokerOptions, BrokerValues, CHART_CONFIG_MAP, CONFIG_KEY, OPTIONS_CONFIG_MAP, ValuesFile, broker_id,
+    broker_id_of_disk, name,
 };
 use crate::objects::{FIELD_MANAGER, OPTIONS_KEY};
 use crate::options::OptionError;
@@ -36,6 +37,7 @@ pub struct Installed {
     clusterset: Option<Label>,
     /// Stored options of the last run.
     stored_options: Option<String>,
+    chart_values: Option<String>,
 }
 
 /// The required keys of a `broker.toml`.
@@ -81,7 +83,14 @@ impl Installed {
                 .any(|disk| disk.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some())),
             bootstrap: stored_config(1).map(|stored_config| stored_config.bootstrap),
             stored_options: text(OPTIONS_CONFIG_MAP, OPTIONS_KEY),
+            chart_values: text(CHART_CONFIG_MAP, OPTIONS_KEY),
         }
+    }
+
+    /// The values of the brokers' chart as YAML, if that owns the installation.
+    #[must_use]
+    pub fn chart_values(&self) -> Option<&str> {
+        self.chart_values.as_deref()
     }
 
     /// The API address that broker `id` has now.
@@ -160,7 +169,7 @@ impl Installed {
         &self,
         namespace: Label,
         platform: Platform,
-        given: BrokerValues,
+        given: impl Into<ValuesFile>,
     ) -> Result<BrokerOptions, OptionError> {
         let runs = |set: &&StatefulSet| set.spec.as_ref().is_none_or(|spec| spec.replicas != Some(0));
         for set in self.sets.values().filter(runs) {
@@ -175,7 +184,7 @@ impl Installed {
             })?,
             None => self.current_values(),
         };
-        let mut requested = known.clone().over(given);
+        let mut requested = given.into().over(&known)?;
         if !self.has_run() {
             requested = defaults::of_platform(platform, &requested).over(requested);
         }
@@ -314,7 +323,7 @@ mod tests {
         };
         let mut all = shared(&options(), &[1, 2, 3]);
         for id in ids {
-            all.extend(broker(&options(), *id, addresses, origin.clone()));
+            all.extend(broker(&options(), *id, addresses, origin));
         }
         from_objects(all, stored_options)
     }
@@ -345,7 +354,7 @@ mod tests {
             )
         };
         let options_of = |volume, given: &str| {
-            let given = serde_saphyr::from_str(given).unwrap();
+            let given: BrokerValues = serde_saphyr::from_str(given).unwrap();
             group(volume).options(options().namespace, crate::platform::tests::EKS_CONTROLLER, given)
         };
 
@@ -374,7 +383,7 @@ mod tests {
             (IdentitySource::Disk, &[2, 3], true),
         ];
         for (origin, started, expected) in table {
-            let installed = installed(origin.clone(), started, true);
+            let installed = installed(origin, started, true);
             assert_eq!(installed.clusterset_exists(), expected, "{origin:?} {started:?}");
             assert_eq!(installed.started_ids(), started.iter().copied().collect());
             assert_eq!(installed.installed_ids(), BTreeSet::from([1, 2, 3]));

@@ -8,9 +8,9 @@ use tombolo_kubernetes::api::well_known::EDGE_CONTROLLER;
 use super::{NAME, Object, meta};
 use crate::options::InstallOptions;
 use crate::permissions::{
-    AGENT, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER, NODE_AGENT_INSTALLER, NODE_MODE,
-    NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS, PRIORITY_CLASS, Permission, Scope, WEBHOOK_KEY,
-    WRITE_EXPORTS,
+    AGENT, BROKER_CHART, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER,
+    NODE_AGENT_INSTALLER, NODE_MODE, NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS, PRIORITY_CLASS,
+    Permission, Scope, WEBHOOK_KEY, WRITE_EXPORTS,
 };
 
 /// ServiceAccount of the pods.
@@ -38,6 +38,15 @@ pub(super) fn edge(namespace: &str) -> Vec<Object> {
 /// The same for the pod that makes the key of the webhook.
 pub(super) fn webhook_key(namespace: &str) -> Vec<Object> {
     account_with_permissions(namespace, WEBHOOK_KEY_ACCOUNT, WEBHOOK_KEY)
+}
+
+/// The same for the Job of the brokers' chart. Its name has the namespace, so that a cluster can have several groups.
+pub(super) fn broker_chart(namespace: &str) -> Vec<Object> {
+    account_with_permissions(
+        namespace,
+        &format!("tombolo-broker-chart-{namespace}"),
+        BROKER_CHART,
+    )
 }
 
 /// The further roles and bindings of the agent in node mode.

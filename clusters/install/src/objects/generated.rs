@@ -1,4 +1,4 @@
-//! Writes the templates of `clusters/chart` whose objects are built in Rust, because other code uses their parts too.
+//! Writes the templates of the charts whose objects are built in Rust, because other code uses their parts too.
 
 use data_encoding::BASE64;
 use serde_saphyr::ser::Error;
@@ -28,11 +28,11 @@ const NODE_MODE_WEBHOOKS: &str = "NODE_MODE_WEBHOOKS\n";
 const NODE_MODE_POLICY: &str = "NODE_MODE_POLICY\n";
 const KEY_IN_CLUSTER: &str = r#"if include "tombolo.keyInCluster" ."#;
 
-/// The name and the text of each generated file in `clusters/chart/templates`.
+/// The path below `clusters/` and the text of each generated file.
 ///
 /// # Errors
 /// Never: the objects have string keys and finite numbers.
-pub fn generated_templates() -> Result<[(&'static str, String); 6], Error> {
+pub fn generated_templates() -> Result<[(&'static str, String); 8], Error> {
     let of_agent = |write_exports| documents(&access::agent(NAMESPACE, write_exports));
     let rbac = variants(WRITE_EXPORTS, &of_agent(false)?, &of_agent(true)?);
     let of_edge = block("if .Values.mesh.edge", &documents(&access::edge(NAMESPACE))?);
@@ -46,24 +46,29 @@ pub fn generated_templates() -> Result<[(&'static str, String); 6], Error> {
         ))
     };
     let files = [
-        ("_alerts.tpl", alerts()),
-        ("_generated.tpl", definitions()?),
-        ("istio-kinds.yaml", istio_kinds()?),
+        ("chart/templates/_alerts.tpl", alerts()),
+        ("chart/templates/_generated.tpl", definitions()?),
+        ("chart/templates/istio-kinds.yaml", istio_kinds()?),
         (
-            "namespace.yaml",
+            "chart/templates/namespace.yaml",
             block("if .Values.createNamespace", &namespace()?),
         ),
         (
-            "rbac.yaml",
+            "chart/templates/rbac.yaml",
             format!("{RBAC_HEADER}{rbac}{of_edge}{of_key}{of_node_mode}"),
         ),
         (
-            "sidecars.yaml",
+            "chart/templates/sidecars.yaml",
             with_node_mode(&variants(
                 NODE_AGENT,
                 &with_istio_kinds(false)?,
                 &with_istio_kinds(true)?,
             ))?,
+        ),
+        ("broker-chart/templates/_generated.tpl", definitions()?),
+        (
+            "broker-chart/templates/rbac.yaml",
+            format!("{RBAC_HEADER}{}", documents(&access::broker_chart(NAMESPACE))?),
         ),
     ];
     // The version occurs only where it is meant.
@@ -282,7 +287,7 @@ mod tests {
 
     #[test]
     fn generated_templates_are_up_to_date() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../chart/templates");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for (name, text) in generated_templates().unwrap() {
             assert!(
                 std::fs::read_to_string(folder.join(name)).unwrap() == text,

@@ -122,10 +122,12 @@ fn values(options: &InstallOptions) -> Value {
         }
         None => json!({ "enabled": false }),
     };
-    let join = match join {
-        Some(join) => json!({ "token": join.token, "brokers": join.brokers, "replace": join.replace }),
-        None => json!({ "token": null }),
+    let mut join = match (join, &options.join_by_hash) {
+        (Some(join), _) => json!({ "token": join.token, "brokers": join.brokers, "replace": join.replace }),
+        (None, Some(join)) => json!({ "token": null, "brokers": join.brokers, "replace": join.replace }),
+        (None, None) => json!({ "token": null }),
     };
+    join["root"] = json!(options.join_by_hash.as_ref().map(|join| join.root.to_string()));
     let gateway = json!({
         "service": service,
         "protocols": gateway.protocols.names(),

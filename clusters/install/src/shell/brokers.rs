@@ -23,8 +23,8 @@ use super::events::last_warning;
 use super::progress::Progress;
 use super::{apply, priority};
 use crate::brokers::{
-    self, API_PORT, AWAITS_BACKUP_FILE, Addresses, BrokerOptions, CONFIG_FILE, IdentitySource, Installed,
-    PEER_PORT, SEED_CONTAINER,
+    self, API_PORT, Addresses, BrokerOptions, CONFIG_FILE, IdentitySource, Installed, PEER_PORT,
+    SEED_CONTAINER, Seed,
 };
 use crate::objects::Object;
 use crate::pod_state::{PodState, pod_state};
@@ -37,8 +37,8 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(300);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for printing the credential, and for deleting the seed Secret.
 const CREDENTIAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for sending and restoring a back-up: the largest one at 10 Mbit/s.
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout for sending a seed, and restoring its back-up: the largest one at 10 Mbit/s.
+const SEED_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for deleting an object. Deleting a load balancer can take minutes.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -148,7 +148,7 @@ pub async fn apply_broker(
     let objects = brokers::broker(&permitted, id, addresses, origin);
     apply_all(cluster, &objects, progress).await?;
     let revision = pod::revision(cluster, options, id).await?;
-    let found = pod::find(cluster, options, id).await?;
+    let found = pod::find(cluster, options.namespace.as_str(), id).await?;
     if found.is_some_and(|pod| !pod::has_revision(&pod, &revision) && pod_state(&pod) != PodState::Ready) {
         progress.waiting(&format!("replacing the unready pod of broker {id}"));
         let own_namespace = options.namespace.as_str();
@@ -172,16 +172,9 @@ pub async fn start_broker(
 ) -> Result<(), Error> {
     apply_broker(cluster, options, id, addresses, origin, progress).await?;
     progress.waiting(&format!("broker {id} is not ready yet"));
-    if pod::waits_for_disk(cluster, options, id).await? {
-        progress.waiting(&format!(
-            "broker {id} has no disk yet; `kubectl -n {} describe pvc` says why",
-            options.namespace
-        ));
-    }
+    report_missing_disk(cluster, options, id, progress).await?;
     pod::wait_until_ready(cluster, options, id).await?;
-    let own_namespace = options.namespace.as_str();
-    let seed = Object::named("v1", "Secret", Some(own_namespace), &brokers::seed_name(id));
-    apply::delete(cluster, &seed, CREDENTIAL_TIMEOUT).await?;
+    apply::delete(cluster, &seed_secret(options, id), CREDENTIAL_TIMEOUT).await?;
     progress.done(&format!("broker {id} is ready"));
     Ok(())
 }
@@ -204,7 +197,10 @@ pub async fn unready_reason(
     options: &BrokerOptions,
     id: u64,
 ) -> Result<Option<UnreadyReason>, Error> {
-    let state = pod::find(cluster, options, id).await?.as_ref().map(pod_state);
+    let state = pod::find(cluster, options.namespace.as_str(), id)
+        .await?
+        .as_ref()
+        .map(pod_state);
     let (why, may_recover) = match state {
         Some(PodState::Ready) => return Ok(None),
         Some(PodState::Waiting(why)) => (why, true),
@@ -248,69 +244,131 @@ pub async fn delete_broker(
     Ok(())
 }
 
-/// Starts broker `id` from `backup`, whose root key is encrypted with `kek`. The back-up may be too large for a Secret, so the init
-/// container gets it as the input of a command.
+/// Starts a new broker, and waits until it is ready. Its init container gets the `seed` as the input of a command.
 ///
 /// # Errors
-/// If the pod does not start, or refuses the back-up.
-pub async fn restore_broker(
+/// If the pod does not start, or refuses the seed.
+pub async fn seed_broker(
     cluster: &Cluster,
     options: &BrokerOptions,
     id: u64,
     addresses: Addresses,
-    kek: Vec<u8>,
-    backup: &[u8],
+    seed: &Seed,
     progress: &mut dyn Progress,
 ) -> Result<(), Error> {
-    let files = [
-        ("kek".to_owned(), kek),
-        (AWAITS_BACKUP_FILE.to_owned(), Vec::new()),
-    ];
-    apply_broker(
-        cluster,
-        options,
-        id,
-        addresses,
-        IdentitySource::Seed(files.into()),
-        progress,
-    )
-    .await?;
-
+    apply_broker(cluster, options, id, addresses, IdentitySource::Seed, progress).await?;
     progress.waiting(&format!("for the disk and the image of broker {id}"));
+    report_missing_disk(cluster, options, id, progress).await?;
     pod::wait_for_seed_container(cluster, options, id).await?;
 
-    progress.waiting(&format!("broker {id} is reading the back-up"));
-    let bytes = backup.len().to_string();
-    let receive = Exec {
-        broker: id,
-        container: SEED_CONTAINER,
-        arguments: &["broker", "receive", "--config", CONFIG_FILE, "--bytes", &bytes],
-        input: backup,
-        time_limit: RESTORE_TIMEOUT,
-    };
-    receive.run(cluster, options).await?;
+    // An interrupted run may have sent one already.
+    if !pod::is_seeded(cluster, options, id).await? {
+        let head = serde_json::to_vec(seed).map_err(|error| Error::Refused {
+            reason: format!("cannot encode the files of broker {id}: {error}"),
+        })?;
+        let bytes = seed.backup.len().to_string();
+        let receive = Exec {
+            broker: id,
+            container: SEED_CONTAINER,
+            arguments: &["broker", "receive", "--config", CONFIG_FILE, "--bytes", &bytes],
+            input: &[head.as_slice(), b"\n", &seed.backup].concat(),
+            time_limit: SEED_TIMEOUT,
+        };
+
+        progress.waiting(&format!("broker {id} is receiving its files"));
+        if let Err(error) = receive.run(cluster, options.namespace.as_str()).await
+            && !pod::is_seeded(cluster, options, id).await?
+        {
+            return Err(error);
+        }
+    }
 
     start_broker(cluster, options, id, addresses, IdentitySource::Disk, progress).await
 }
 
-/// The credential of the first operator. Only the broker that has created or restored the group has it, and that one has the lowest
-/// id.
+/// Whether a run has begun to start broker `id` from a seed, and has not seen it become ready.
 ///
 /// # Errors
-/// If the command cannot be run, or fails.
-pub async fn credential(cluster: &Cluster, options: &BrokerOptions) -> Result<String, Error> {
-    let started = installed(cluster, options.namespace.as_str())
-        .await?
-        .started_ids();
+/// If the API server returns an error.
+pub async fn awaits_seed(cluster: &Cluster, options: &BrokerOptions, id: u64) -> Result<bool, Error> {
+    apply::exists(cluster, &seed_secret(options, id)).await
+}
 
-    let print = Exec {
-        broker: started.first().copied().unwrap_or(1),
-        container: "broker",
-        arguments: &["broker", "credential", "--config", CONFIG_FILE],
-        input: &[],
-        time_limit: CREDENTIAL_TIMEOUT,
-    };
-    print.run(cluster, options).await
+fn seed_secret(options: &BrokerOptions, id: u64) -> Object {
+    Object::named(
+        "v1",
+        "Secret",
+        Some(options.namespace.as_str()),
+        &brokers::seed_name(id),
+    )
+}
+
+async fn report_missing_disk(
+    cluster: &Cluster,
+    options: &BrokerOptions,
+    id: u64,
+    progress: &mut dyn Progress,
+) -> Result<(), Error> {
+    if pod::waits_for_disk(cluster, options, id).await? {
+        progress.waiting(&format!(
+            "broker {id} has no disk yet; `kubectl -n {} describe pvc` says why",
+            options.namespace
+        ));
+    }
+    Ok(())
+}
+
+/// The operators' identities on the disk of a broker, and the key-encryption key.
+///
+/// Ready brokers are asked first, because the operator of a removed one is revoked. Among them, the lowest id comes first. That
+/// broker has created or restored the group, so it also has the first operator.
+///
+/// # Errors
+/// The error of the first broker, if none provides them.
+pub async fn credential(cluster: &Cluster, namespace: &str) -> Result<String, Error> {
+    let mut brokers = Vec::new();
+    for id in installed(cluster, namespace).await?.started_ids() {
+        let state = pod::find(cluster, namespace, id).await?.as_ref().map(pod_state);
+        brokers.push((state != Some(PodState::Ready), id));
+    }
+    brokers.sort_unstable();
+
+    let mut first_error = None;
+    for (_, broker) in brokers {
+        let print = Exec {
+            broker,
+            container: "broker",
+            arguments: &["broker", "credential", "--config", CONFIG_FILE],
+            input: &[],
+            time_limit: CREDENTIAL_TIMEOUT,
+        };
+        match print.run(cluster, namespace).await {
+            Ok(text) => return Ok(text),
+            Err(error) => _ = first_error.get_or_insert(error),
+        }
+    }
+    Err(first_error.unwrap_or_else(|| Error::Refused {
+        reason: format!("the namespace {namespace} has no brokers"),
+    }))
+}
+
+/// Writes the values with which members join. `root` is the value of `join.root`.
+///
+/// # Errors
+/// If the object cannot be applied.
+pub async fn publish_join_values(
+    cluster: &Cluster,
+    options: &BrokerOptions,
+    addresses: &[String],
+    root: &str,
+    progress: &mut dyn Progress,
+) -> Result<(), Error> {
+    apply_all(
+        cluster,
+        &[brokers::join_values(options, addresses, root)],
+        progress,
+    )
+    .await
 }
 
 async fn apply_all(cluster: &Cluster, objects: &[Object], progress: &mut dyn Progress) -> Result<(), Error> {

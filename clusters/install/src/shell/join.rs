@@ -8,10 +8,12 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::api::Api;
 use kube::runtime::wait::await_condition;
 use tokio::time::timeout;
+use tombolo_kubernetes::api::well_known::CLUSTERSET_PROPERTY;
+use tombolo_kubernetes::api::{ClusterProperty, about};
 
 use super::brokers::ingress;
 use super::cluster::Cluster;
-use super::error::Error;
+use super::error::{Error, is_absent};
 use super::events::last_warning;
 use super::leave::{remove_leaving_annotation, stranded_sidecars};
 use super::ownership::read;
@@ -106,6 +108,9 @@ pub async fn join(
                 cluster.context()
             ),
         });
+    }
+    if survey.has_identity && !is_copy {
+        check_clusterset(cluster, options).await?;
     }
     if survey.has_identity && !is_copy && !may_replace(cluster, options).await? {
         return Err(Error::Refused {
@@ -302,6 +307,37 @@ async fn hook_dns(
             Ok(true)
         }
         result => result,
+    }
+}
+
+/// A member ignores a token, so one of another clusterset would join nothing. The agent publishes its trust domain in a ClusterProperty.
+async fn check_clusterset(cluster: &Cluster, options: &InstallOptions) -> Result<(), Error> {
+    let Some((wanted, _)) = options.root() else {
+        return Ok(());
+    };
+    let property = match Api::<ClusterProperty>::all(cluster.client())
+        .get_opt(CLUSTERSET_PROPERTY)
+        .await
+    {
+        Ok(property) => property.filter(|property| about::is_ours(&property.metadata)),
+        Err(error) if is_absent(&error) => None,
+        Err(error) => {
+            return Err(Error::api(
+                format!("read ClusterProperty {CLUSTERSET_PROPERTY}"),
+                &error,
+            ));
+        }
+    };
+
+    match property.and_then(|property| property.spec) {
+        Some(current) if current.value != wanted => Err(Error::Refused {
+            reason: format!(
+                "{0} is a member of the clusterset {1}, but the token is for {wanted}. To move the cluster, run `tombolo leave --context {0}`, with --evicted if the brokers of {1} are gone. Then join again",
+                cluster.context(),
+                current.value
+            ),
+        }),
+        _ => Ok(()),
     }
 }
 

@@ -1,10 +1,11 @@
 //! The cluster's identity: files in the data directory, and a Secret that all replicas share.
 //!
-//! The private key is created inside the cluster and never leaves it. The first leader joins the clusterset with the token
+//! The private key is created inside the cluster and never leaves it. The first leader joins the clusterset with the token or secret
 //! in the Secret `tombolo-join`. It stores the identity in the Secret `tombolo-identity`, which is never overwritten while
 //! joining. Later, only the leader renews the identity and updates the Secret. The other replicas read it from there.
 
 mod binding;
+mod credential;
 mod expiry;
 mod secret_sync;
 
@@ -19,17 +20,17 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tombolo_clusterset::Namespace;
-use tombolo_daemon::address::HostPort;
 use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::disk::Disk;
 use tombolo_discovery::shell::identity::{IDENTITY_DIR, IDENTITY_FILES, membership_path};
-use tombolo_discovery::{Config, JoinArgs};
+use tombolo_discovery::{Config, JoinCredential, JoinError};
 use tombolo_trust::shell::files::IdentityDir;
 
 use self::binding::CopyReporter;
+use self::credential::{join_args, new_join_secret};
 use super::election::Candidate;
 use crate::api::well_known::{BOUND_TO, FIELD_MANAGER, IDENTITY_SECRET, JOIN_SECRET};
 
@@ -38,6 +39,9 @@ pub(super) use secret_sync::SecretSync;
 
 /// How often the Secrets are read while there is no identity. A user is waiting for `tombolo join` at this time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause after a failed join with a secret. A cluster may wait for its hash for days, and so may hundreds of others.
+const SECRET_JOIN_PAUSE: Duration = Duration::from_secs(10);
 
 /// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -139,11 +143,22 @@ pub(super) async fn acquire(
     let secrets: Api<Secret> = Api::namespaced(client.clone(), system.as_str());
     let mut copy_reporter = CopyReporter::new(config, seams);
     let mut logged = String::new();
+    let mut last_failure = None;
 
     loop {
         let reason = match binding::cluster_uid(client).await {
             Err(reason) => reason,
-            Ok(uid) => match try_acquire(&secrets, &uid, config, candidate, expiry_check, seams).await? {
+            Ok(uid) => match try_acquire(
+                &secrets,
+                &uid,
+                config,
+                candidate,
+                expiry_check,
+                &mut last_failure,
+                seams,
+            )
+            .await?
+            {
                 Attempt::Done => return Ok(uid),
                 Attempt::Waiting(reason) => reason,
                 Attempt::Copy(files) => {
@@ -171,12 +186,19 @@ enum Attempt {
     Copy(Files),
 }
 
+/// A join with a secret that has failed.
+struct FailedJoin {
+    at: Instant,
+    reason: String,
+}
+
 async fn try_acquire(
     secrets: &Api<Secret>,
     uid: &str,
     config: &Config,
     candidate: &mut Candidate,
     expiry_check: &ExpiryCheck,
+    last_failure: &mut Option<FailedJoin>,
     seams: &Seams,
 ) -> Result<Attempt, IdentityError> {
     let identity_files = IdentityFiles::new(&config.site.data_dir, seams);
@@ -217,28 +239,36 @@ async fn try_acquire(
     {
         return Ok(create_secret(secrets, &files, uid).await);
     }
-    let join = match read(secrets, JOIN_SECRET).await {
-        Ok(Some(secret)) => secret,
-        Ok(None) => {
-            let what = format!(
-                "there is neither a Secret {IDENTITY_SECRET} nor a Secret {JOIN_SECRET} with a join token; run `tombolo join --context …`"
-            );
-            return Ok(Attempt::Waiting(what));
-        }
-        Err(reason) => return Ok(Attempt::Waiting(reason)),
-    };
-    let args = match join_args(&join, config) {
+    let args = match read_join_secret(secrets, config)
+        .await
+        .and_then(|secret| join_args(&secret, config))
+    {
         Ok(args) => args,
         Err(reason) => return Ok(Attempt::Waiting(reason)),
     };
+    let hash = match &args.credential {
+        JoinCredential::Secret(secret, _) => Some(secret.hash()),
+        JoinCredential::Token(_) => None,
+    };
+    let waiting = |reason: &str| {
+        Attempt::Waiting(match hash {
+            Some(hash) => format!("this cluster has the joinHash {hash}; {reason}"),
+            None => reason.to_owned(),
+        })
+    };
+
     // Only the leader joins, because a token can be used only once. The other replicas wait for the Secret.
     if !candidate.is_leading() {
         candidate.run_round().await;
         if !candidate.is_leading() {
-            return Ok(Attempt::Waiting(
-                "waiting for the leader to join the clusterset".to_owned(),
-            ));
+            return Ok(waiting("waiting for the leader to join the clusterset"));
         }
+    }
+    if let Some(failure) = last_failure
+        .as_ref()
+        .filter(|failure| seams.clock.now() < failure.at + SECRET_JOIN_PAUSE)
+    {
+        return Ok(waiting(&failure.reason));
     }
     match read(secrets, IDENTITY_SECRET).await {
         Ok(None) => {}
@@ -269,7 +299,28 @@ async fn try_acquire(
                 )),
             }
         }
-        Err(error) => Ok(Attempt::Waiting(format!("cannot join: {error}"))),
+        Err(error) if hash.is_none() => Ok(waiting(&format!("cannot join: {error}"))),
+        Err(error) => {
+            let reason = match error {
+                JoinError::TokenRefused { reason } | JoinError::HashUnknown { reason } => reason,
+                JoinError::WrongRoot { broker, reason } => {
+                    format!(
+                        "the broker at {broker} does not have the root in `join.root` ({reason}); compare it with `tombolo ca status`"
+                    )
+                }
+                other => format!("cannot join: {other}"),
+            };
+            let at = seams.clock.now();
+            Ok(waiting(&last_failure.insert(FailedJoin { at, reason }).reason))
+        }
+    }
+}
+
+/// The Secret to join with. If the configuration names a clusterset, a missing one is created.
+async fn read_join_secret(secrets: &Api<Secret>, config: &Config) -> Result<Secret, String> {
+    match read(secrets, JOIN_SECRET).await? {
+        Some(secret) => Ok(secret),
+        None => create(secrets, &new_join_secret(config)?).await,
     }
 }
 
@@ -278,18 +329,25 @@ fn is_complete(data_dir: &Path) -> bool {
     dir.load_chain_and_key().is_ok() && membership_path(data_dir).exists()
 }
 
-/// Creates the Secret. An existing one is not overwritten.
 async fn create_secret(secrets: &Api<Secret>, files: &Files, uid: &str) -> Attempt {
+    match create(secrets, &secret_of(files, uid)).await {
+        Ok(_) => Attempt::Done,
+        Err(reason) => Attempt::Waiting(reason),
+    }
+}
+
+/// An existing Secret is not overwritten.
+async fn create(secrets: &Api<Secret>, secret: &Secret) -> Result<Secret, String> {
+    let name = secret.name_any();
     let params = PostParams {
         field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PostParams::default()
     };
-    let secret = secret_of(files, uid);
-    match timeout(REQUEST_TIMEOUT, secrets.create(&params, &secret)).await {
-        Ok(Ok(_)) => Attempt::Done,
-        Ok(Err(error)) => Attempt::Waiting(format!("cannot write the Secret {IDENTITY_SECRET}: {error}")),
-        Err(_) => Attempt::Waiting(format!(
-            "cannot write the Secret {IDENTITY_SECRET}: the API server does not answer"
+
+    match timeout(REQUEST_TIMEOUT, secrets.create(&params, secret)).await {
+        Ok(created) => created.map_err(|error| format!("cannot write the Secret {name}: {error}")),
+        Err(_) => Err(format!(
+            "cannot write the Secret {name}: the API server does not answer"
         )),
     }
 }
@@ -302,32 +360,4 @@ async fn read(secrets: &Api<Secret>, name: &str) -> Result<Option<Secret>, Strin
             "cannot read the Secret {name}: the API server does not answer"
         )),
     }
-}
-
-fn join_args(secret: &Secret, config: &Config) -> Result<JoinArgs, String> {
-    let text = |name: &str| {
-        let bytes = secret.data.as_ref().and_then(|data| data.get(name));
-        let text = bytes.and_then(|bytes| std::str::from_utf8(&bytes.0).ok());
-        text.map(|text| text.trim().to_owned())
-            .filter(|text| !text.is_empty())
-    };
-    let missing = |name: &str| {
-        format!("the Secret {JOIN_SECRET} has no `{name}`; run `tombolo join --context …` again")
-    };
-    let brokers = text("brokers").ok_or_else(|| missing("brokers"))?;
-    let brokers: Result<Vec<HostPort>, String> = brokers
-        .split(',')
-        .map(|broker| {
-            let broker = broker.trim();
-            broker.parse().map_err(|_| {
-                format!("`brokers` of the Secret {JOIN_SECRET} names '{broker}', which is not HOST:PORT")
-            })
-        })
-        .collect();
-    Ok(JoinArgs {
-        token: text("token").ok_or_else(|| missing("token"))?,
-        brokers: brokers?,
-        config: config.clone(),
-        replace: text("replace").as_deref() == Some("true"),
-    })
 }

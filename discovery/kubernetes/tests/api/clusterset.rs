@@ -10,13 +10,15 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
+use tombolo_clusterset::model::settings::{JoinHash, Setting};
 use tombolo_clusterset::{ClusterId, Label, Locality};
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_discovery::shell::broker_channel::{ALPN, BrokerChannel, connect};
 use tombolo_test_support::within;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::state::TrustState;
-use tombolo_trust::{CertStore, Permit, TrustStore, client_config};
+use tombolo_trust::{CertStore, Permit, PinnedRoot, TrustStore, client_config};
+use tombolo_wire::convert::setting_messages;
 use tombolo_wire::local::{ClusterSite, FileLayout};
 use tombolo_wire::v1;
 use tombolo_wire::v1::operator_client::OperatorClient;
@@ -171,6 +173,26 @@ impl Clusterset {
         };
         let mut operator = OperatorClient::new(self.connect_as_operator().unwrap().channel);
         self.runtime.block_on(operator.evict(request)).unwrap();
+    }
+
+    /// Gives each of these clusters its hash.
+    pub(crate) fn apply_hashes<'a>(&self, hashes: impl IntoIterator<Item = (&'a str, JoinHash)>) {
+        let setting = |(cluster, hash)| Setting::JoinHash(ClusterId::parse(cluster).unwrap(), Some(hash));
+        let request = v1::ApplyRequest {
+            settings: setting_messages(&hashes.into_iter().map(setting).collect()),
+            dry_run: false,
+        };
+        let mut operator = OperatorClient::new(self.connect_as_operator().unwrap().channel);
+        self.runtime.block_on(operator.apply(request)).unwrap();
+    }
+
+    /// The value of `join.root`.
+    pub(crate) fn root(&self) -> PinnedRoot {
+        let mut operator = OperatorClient::new(self.connect_as_operator().unwrap().channel);
+        let reply = self
+            .runtime
+            .block_on(operator.rotate_root(v1::RotateRootRequest::default()));
+        reply.unwrap().into_inner().root.parse().unwrap()
     }
 
     fn try_token(&self, cluster: &str) -> Result<String, String> {

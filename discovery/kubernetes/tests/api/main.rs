@@ -18,6 +18,7 @@ mod copies;
 mod drift;
 mod expired;
 mod exports;
+mod join_hash;
 mod kinds;
 mod label;
 mod leaving;

@@ -51,7 +51,7 @@ impl Outside {
             has_health_path: false,
         };
         let args = JoinArgs {
-            token: clusterset.token(name),
+            credential: tombolo_discovery::JoinCredential::Token(clusterset.token(name)),
             brokers: vec![clusterset.broker.into()],
             config: config.clone(),
             replace: false,

@@ -33,7 +33,7 @@ pub(crate) struct Replica {
     agent: Option<Part>,
     gateway: Option<Part>,
     kubeconfig: PathBuf,
-    config: Config,
+    pub(crate) config: Config,
     listen: SocketAddr,
     /// A broker that an agent started from now on does not reach.
     pub(crate) deaf_to: Option<SocketAddr>,

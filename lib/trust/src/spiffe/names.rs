@@ -127,6 +127,21 @@ impl OperatorName {
     /// The end of the name of an operator that can only read. It is in the certificate, so a restored back-up cannot lose it.
     pub const READ_ONLY_SUFFIX: &str = ".read-only";
 
+    /// The start of the name of the operator that a broker keeps on its disk. The id of the broker follows.
+    const OF_BROKER: &str = "of-broker-";
+
+    /// The operator that broker `id` keeps on its disk.
+    #[must_use]
+    pub fn of_broker(id: u64) -> Self {
+        Self(format!("{}{id}", Self::OF_BROKER).into())
+    }
+
+    /// The broker that keeps this operator on its disk.
+    #[must_use]
+    pub fn broker(&self) -> Option<u64> {
+        self.0.strip_prefix(Self::OF_BROKER)?.parse().ok()
+    }
+
     /// Whether this is [`Self::FIRST`].
     #[must_use]
     pub fn is_first(&self) -> bool {

@@ -21,6 +21,7 @@ mod listener;
 mod member;
 mod moves;
 mod service;
+mod settings;
 mod snapshot;
 mod steering;
 
@@ -46,6 +47,7 @@ pub use link::{LinkLoad, LinkReport};
 pub use listener::{apply_listeners_update, listeners_update};
 pub use member::gateways;
 pub use moves::{moves_report, reported_moves};
+pub use settings::{setting_messages, settings};
 pub(crate) use snapshot::trust_bundle;
 pub use snapshot::{SnapshotBatch, meta_of};
 pub use steering::{close_after, cluster_labels, label_messages, label_text, weight};

@@ -75,7 +75,7 @@ impl Member {
         let data_dir = folder.join(name);
         let config = config(name, &data_dir)?;
         let args = JoinArgs {
-            token,
+            credential: tombolo_discovery::JoinCredential::Token(token),
             brokers: vec![broker.into()],
             config,
             replace: false,

@@ -1,5 +1,6 @@
 //! The demo with the service `shop/basket`, whose servers and callers belong to the test.
 
+use std::env;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use tombolo_test_support::{Clusterset, http_get_within, time_limit, within};
+use tombolo_test_support::{Clusterset, Running, http_get_within, isolated, time_limit, within};
 
 use crate::client::{LIMIT, imported, listener};
 use crate::requests::manifests::exported;
@@ -15,27 +16,27 @@ use crate::{AKS, EKS, GKE, ONE_BROKER};
 
 const PORT: u16 = 8096;
 
-pub(super) const IN_AKS: &str = "127.11.1.40";
+pub(crate) const IN_AKS: &str = "127.11.1.40";
 
 /// The pause between the calls of a caller. It leaves the processors to the brokers.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// A running clusterset in which AKS and EKS export `basket`.
-pub(super) struct Stage {
-    pub(super) server_in_eks: Server,
+pub(crate) struct Stage {
+    pub(crate) server_in_eks: Server,
     _server_in_aks: Server,
     /// It is dropped last, because it holds the addresses of the servers.
-    pub(super) clusterset: Clusterset,
+    pub(crate) clusterset: Clusterset,
 }
 
 impl Stage {
     /// Both exports have `annotations`, a YAML map.
-    pub(super) fn start(annotations: &str) -> Self {
+    pub(crate) fn start(annotations: &str) -> Self {
         Self::start_with(annotations, &[ONE_BROKER])
     }
 
     /// Like [`Self::start`], with these options of `up`.
-    pub(super) fn start_with(annotations: &str, options: &[&str]) -> Self {
+    pub(crate) fn start_with(annotations: &str, options: &[&str]) -> Self {
         let mut clusterset = Clusterset::relocated();
         let [in_aks, in_eks] = [(AKS, IN_AKS), (EKS, "127.12.1.40")].map(|(cluster, ip)| {
             export(&clusterset, cluster, annotations, &[(ip, "v1")]);
@@ -58,12 +59,12 @@ impl Stage {
     }
 
     /// Where a cluster calls `basket`: without a sidecar, and with one.
-    pub(super) fn addresses(&self, cluster: &str) -> [SocketAddr; 2] {
+    pub(crate) fn addresses(&self, cluster: &str) -> [SocketAddr; 2] {
         [imported, listener].map(|address| address(&self.clusterset, cluster, "basket"))
     }
 
     /// Waits until `server` answers all calls from `cluster`. With None, all calls must fail.
-    pub(super) fn await_answers(&self, cluster: &str, server: Option<&str>) {
+    pub(crate) fn await_answers(&self, cluster: &str, server: Option<&str>) {
         for address in self.addresses(cluster) {
             within(
                 time_limit(3 * LIMIT),
@@ -77,14 +78,29 @@ impl Stage {
         }
     }
 
+    /// Runs the processes of `cluster` from the release in `TOMBOLO_EARLIER_BIN`, until the result is dropped.
+    pub(crate) fn run_earlier_release(&self, cluster: &str) -> [Running; 3] {
+        let binary = env::var_os("TOMBOLO_EARLIER_BIN").expect("TOMBOLO_EARLIER_BIN is an earlier `tombolo`");
+        let data_dir = self.clusterset.data_dir().join("clusters").join(cluster);
+
+        ["agent", "gateway", "sidecar"].map(|role| {
+            self.clusterset
+                .kill(cluster, Some(role), Duration::from_secs(300));
+            let mut command = isolated(&binary);
+            command.args([role, "--config"]);
+            command.arg(self.clusterset.earlier_config(cluster));
+            Running::start(command.env("TOMBOLO_CLUSTER_DATA_DIR", &data_dir))
+        })
+    }
+
     /// Runs a command that must succeed.
-    pub(super) fn run(&self, command: &str) {
+    pub(crate) fn run(&self, command: &str) {
         let finished = self.clusterset.tombolo(&command.split(' ').collect::<Vec<_>>());
         assert_eq!(finished.code, 0, "{command}: {finished:?}");
     }
 
     /// The share that AKS accepts, as the brokers know it. None while they do not answer.
-    pub(super) fn accepted_percent(&self) -> Option<u64> {
+    pub(crate) fn accepted_percent(&self) -> Option<u64> {
         let finished = self.clusterset.tombolo(&["get", "clusters", "-o", "json"]);
         let clusters = (finished.code == 0).then(|| finished.json())?;
         let aks = clusters["items"]
@@ -96,14 +112,14 @@ impl Stage {
 }
 
 /// Exports `basket` with these endpoints, each an address and a version.
-pub(super) fn export(clusterset: &Clusterset, cluster: &str, annotations: &str, endpoints: &[(&str, &str)]) {
+pub(crate) fn export(clusterset: &Clusterset, cluster: &str, annotations: &str, endpoints: &[(&str, &str)]) {
     let spec = format!("kind: ServiceExport\nspec: {{exportedAnnotations: {annotations}}}\n");
     let manifests = exported("basket", PORT, endpoints).replace("kind: ServiceExport\n", &spec);
     clusterset.apply(cluster, "basket", &manifests);
 }
 
 /// Sends a request on an open connection, and returns the cluster that has answered.
-pub(super) fn ask(mut stream: &TcpStream) -> io::Result<String> {
+pub(crate) fn ask(mut stream: &TcpStream) -> io::Result<String> {
     stream.set_read_timeout(Some(time_limit(LIMIT)))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: basket\r\n\r\n")?;
 
@@ -142,7 +158,7 @@ impl Server {
         }
     }
 
-    pub(super) fn answer_with(&self, status: u16) {
+    pub(crate) fn answer_with(&self, status: u16) {
         self.status.store(status, Ordering::SeqCst);
     }
 }
@@ -175,11 +191,11 @@ fn answer(mut stream: &TcpStream, cluster: &str, status: &AtomicU16) -> io::Resu
 }
 
 /// The start of a call, and the cluster that answered.
-pub(super) type Call = (Instant, io::Result<String>);
+pub(crate) type Call = (Instant, io::Result<String>);
 
 /// Calls an address again and again, each time on a new connection.
 #[expect(clippy::disallowed_methods, reason = "the pause sets the rate")]
-pub(super) fn call(address: SocketAddr) -> Stoppable<Vec<Call>> {
+pub(crate) fn call(address: SocketAddr) -> Stoppable<Vec<Call>> {
     Stoppable::spawn(move |stops| {
         let mut calls = Vec::new();
         while !stops.load(Ordering::SeqCst) {
@@ -191,7 +207,7 @@ pub(super) fn call(address: SocketAddr) -> Stoppable<Vec<Call>> {
 }
 
 /// A thread that ends when its flag is set, at the latest on drop.
-pub(super) struct Stoppable<T> {
+pub(crate) struct Stoppable<T> {
     stops: Arc<AtomicBool>,
     thread: Option<JoinHandle<T>>,
 }
@@ -206,7 +222,7 @@ impl<T: Send + 'static> Stoppable<T> {
         }
     }
 
-    pub(super) fn stop(mut self) -> T {
+    pub(crate) fn stop(mut self) -> T {
         self.stops.store(true, Ordering::SeqCst);
         let thread = self.thread.take().expect("the thread runs");
         thread.join().expect("the thread does not panic")

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tombolo_trust::issue::{BROKER_LEAF_TTL, OPERATOR_LEAF_TTL};
-use tombolo_trust::{OperatorName, SpiffeId};
+use tombolo_trust::{OperatorName, PinnedRoot, SpiffeId};
 use tombolo_wire::v1;
 use tombolo_wire::v1::rotate_root_request::Step;
 use tonic::Status;
@@ -77,9 +77,14 @@ impl OperatorService {
     fn rotation(&self) -> Result<v1::RotateRootReply, Status> {
         let trust = self.broker.trust()?;
         let lagging = self.broker.read(crate::state::State::lagging);
+        let root = PinnedRoot {
+            trust_domain: trust.trust_domain.clone(),
+            key: trust.signing.key,
+        };
         Ok(v1::RotateRootReply {
             stage: trust.stage.as_str().to_owned(),
             trust_revision: trust.revision,
+            root: root.to_string(),
             lagging: lagging
                 .into_iter()
                 .map(|(cluster, why)| format!("{cluster}: {why}"))

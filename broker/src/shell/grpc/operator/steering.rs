@@ -8,7 +8,7 @@ use tombolo_wire::v1;
 use tonic::Status;
 
 use super::OperatorService;
-use crate::command::Command;
+use crate::command::{ClusterChange, Command};
 use crate::shell::grpc::{cluster_id, invalid};
 
 impl OperatorService {
@@ -87,23 +87,32 @@ impl OperatorService {
 
     pub(super) async fn change_cluster(
         &self,
+        by: &OperatorName,
         request: &v1::SetClusterRequest,
     ) -> Result<v1::Committed, Status> {
+        let change = ClusterChange::try_from(request).map_err(invalid)?;
         let command = Command::SetCluster {
             cluster: cluster_id("cluster", &request.cluster)?,
-            change: request.try_into().map_err(invalid)?,
+            change: change.clone(),
         };
-        self.broker.commit(command).await
+
+        let committed = self.broker.commit(command).await?;
+        tracing::info!(operator = %by, cluster = request.cluster, ?change, "settings of a cluster changed");
+        Ok(committed)
     }
 
     pub(super) async fn change_confinement(
         &self,
+        by: &OperatorName,
         request: &v1::Confinement,
     ) -> Result<v1::Committed, Status> {
         let namespace = Namespace::parse(&request.namespace)
             .map_err(|error| Status::invalid_argument(format!("field namespace: {error}")))?;
         let label = (!request.label.is_empty()).then(|| label_text(&request.label));
         let label = label.transpose().map_err(invalid)?;
-        self.broker.commit(Command::Confine { namespace, label }).await
+
+        let committed = self.broker.commit(Command::Confine { namespace, label }).await?;
+        tracing::info!(operator = %by, namespace = request.namespace, label = request.label, "confinement changed");
+        Ok(committed)
     }
 }

@@ -1,20 +1,18 @@
 //! `tombolo install broker --from-backup`: starts the first broker of a group from a back-up.
 
-use std::collections::BTreeSet;
-use std::io::Read;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use tombolo_broker::BackupContents;
 use tombolo_clusterset::Label;
 use tombolo_daemon::Seams;
-use tombolo_install::brokers::{Addresses, BrokerOptions, Installed};
-use tombolo_install::shell::brokers::{prepare, restore_broker};
+use tombolo_install::brokers::{Addresses, BrokerOptions, Installed, Seed};
+use tombolo_install::shell::brokers::{prepare, seed_broker};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::progress::Progress;
 
-use crate::commands::kubernetes::credential::RESTORED_FILE;
-use crate::output::print_line;
+use crate::commands::kubernetes::credential::read_text;
 
 /// Members refuse the id of a removed broker. The back-up lacks later removals, so a group in another cluster skips to the next
 /// multiple of this number.
@@ -72,11 +70,13 @@ impl Backup {
         let all = prepare(cluster, options, &[id], progress).await?;
         let (id, addresses) = *all.first().context("the broker has no address")?;
 
-        let read =
-            |path: &Path| std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
-        let kek = read(&out.join("kek"))?;
-        let restored =
-            restore_broker(cluster, options, id, addresses, kek, &read(&self.file)?, progress).await;
+        let seed = Seed {
+            kek: read_text(&out.join("kek"))?,
+            identity: BTreeMap::new(),
+            backup: std::fs::read(&self.file)
+                .with_context(|| format!("cannot read {}", self.file.display()))?,
+        };
+        let restored = seed_broker(cluster, options, id, addresses, &seed, progress).await;
         restored.with_context(|| {
             let delete = delete_command(cluster, &options.namespace);
             format!("the restore has not finished. Before you repeat it, remove this attempt with `{delete}`")
@@ -109,26 +109,6 @@ pub(super) fn check_no_brokers(cluster: &Cluster, namespace: &Label, existing: &
 fn delete_command(cluster: &Cluster, namespace: &Label) -> String {
     let context = cluster.context();
     format!("kubectl --context {context} -n {namespace} delete statefulsets,persistentvolumeclaims --all")
-}
-
-/// `tombolo broker receive`: restores the back-up of `bytes` on the standard input. Runs in the pod of the broker.
-pub(crate) async fn receive(config: &Path, bytes: u64) -> Result<()> {
-    let config = crate::roles::broker_config(config)?;
-    let path = config.data_dir.join("received.backup");
-    let cannot_write = |path: &Path| format!("cannot write {}", path.display());
-
-    let mut file = std::fs::File::create(&path).with_context(|| cannot_write(&path))?;
-    let received =
-        std::io::copy(&mut std::io::stdin().take(bytes), &mut file).with_context(|| cannot_write(&path))?;
-    ensure!(received == bytes, "only {received} of {bytes} bytes have arrived");
-
-    tombolo_broker::restore(&path, &config, &Seams::host()).await?;
-    std::fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))?;
-    print_line("restored")?;
-
-    // The container ends when it sees this file.
-    let marker = config.data_dir.join(RESTORED_FILE);
-    std::fs::write(&marker, "").with_context(|| cannot_write(&marker))
 }
 
 /// A broker whose load balancer still exists keeps its id, so that members find it.

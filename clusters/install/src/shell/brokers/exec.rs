@@ -9,11 +9,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::pod;
-use crate::brokers::{BINARY, BrokerOptions};
+use crate::brokers::BINARY;
 use crate::shell::cluster::Cluster;
 use crate::shell::error::Error;
 
-/// Maximum size of the output, bytes. A credential has 8 KiB.
+/// Maximum size of the output, bytes. A credential has 16 KiB.
 const OUTPUT_MAX: u64 = 64 * 1024;
 /// The input is sent in messages of this size, bytes.
 const INPUT_CHUNK: usize = 32 * 1024;
@@ -29,7 +29,7 @@ pub(super) struct Exec<'a> {
 
 impl Exec<'_> {
     /// Returns the output. A command without output has failed.
-    pub(super) async fn run(&self, cluster: &Cluster, options: &BrokerOptions) -> Result<String, Error> {
+    pub(super) async fn run(&self, cluster: &Cluster, namespace: &str) -> Result<String, Error> {
         let doing = format!(
             "run `tombolo {}` in the pod of broker {}",
             self.arguments.join(" "),
@@ -41,7 +41,7 @@ impl Exec<'_> {
         };
 
         // The command may print nothing for longer than the read timeout of the usual client.
-        let api: Api<Pod> = Api::namespaced(cluster.watching(), options.namespace.as_str());
+        let api: Api<Pod> = Api::namespaced(cluster.watching(), namespace);
         let command = [BINARY].into_iter().chain(self.arguments.iter().copied());
         let parameters = AttachParams::default()
             .container(self.container)

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{Event, Pod};
+use k8s_openapi::api::core::v1::{ContainerState, Event, Pod};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 use kube::runtime::wait::await_condition;
 use tokio::time::timeout;
 
-use crate::brokers::{self, BrokerOptions};
+use crate::brokers::{self, BrokerOptions, SEED_CONTAINER};
 use crate::meshed::refused::EVENT_REASON;
 use crate::pod_state::{PodState, pod_state};
 use crate::shell::cluster::Cluster;
@@ -28,8 +28,7 @@ pub(super) fn name(id: u64) -> String {
     format!("{}-0", brokers::name(id))
 }
 
-pub(super) async fn find(cluster: &Cluster, options: &BrokerOptions, id: u64) -> Result<Option<Pod>, Error> {
-    let own_namespace = options.namespace.as_str();
+pub(super) async fn find(cluster: &Cluster, own_namespace: &str, id: u64) -> Result<Option<Pod>, Error> {
     let name = name(id);
     let found = Api::<Pod>::namespaced(cluster.client(), own_namespace)
         .get_opt(&name)
@@ -70,22 +69,36 @@ pub(super) async fn wait_until_ready(
     wait_for(cluster, options, id, pod_state).await
 }
 
-/// Waits until the init container of the current revision runs.
+/// Waits until the init container of the current revision runs, or has succeeded.
 pub(super) async fn wait_for_seed_container(
     cluster: &Cluster,
     options: &BrokerOptions,
     id: u64,
 ) -> Result<(), Error> {
-    let state_of = |pod: &Pod| {
-        let statuses = pod
-            .status
-            .as_ref()
-            .and_then(|status| status.init_container_statuses.as_ref());
-        let running = statuses.and_then(|all| all.first()?.state.as_ref()?.running.as_ref());
-
-        running.map_or_else(|| pod_state(pod), |_| PodState::Ready)
+    let state_of = |pod: &Pod| match seed_container(pod) {
+        Some(state) if state.running.is_some() || has_succeeded(state) => PodState::Ready,
+        _ => pod_state(pod),
     };
     wait_for(cluster, options, id, state_of).await
+}
+
+/// Whether the init container has succeeded.
+pub(super) async fn is_seeded(cluster: &Cluster, options: &BrokerOptions, id: u64) -> Result<bool, Error> {
+    let pod = find(cluster, options.namespace.as_str(), id).await?;
+    Ok(pod.as_ref().and_then(seed_container).is_some_and(has_succeeded))
+}
+
+fn seed_container(pod: &Pod) -> Option<&ContainerState> {
+    let statuses = pod.status.as_ref()?.init_container_statuses.as_ref()?;
+    statuses
+        .iter()
+        .find(|status| status.name == SEED_CONTAINER)?
+        .state
+        .as_ref()
+}
+
+fn has_succeeded(state: &ContainerState) -> bool {
+    state.terminated.as_ref().is_some_and(|end| end.exit_code == 0)
 }
 
 /// Waits until `pod_state` says that the pod of the current revision is ready.
@@ -108,7 +121,7 @@ async fn wait_for(
     let state = match timeout(READY_TIMEOUT, await_condition(api, &name, is_finished)).await {
         Ok(Ok(pod)) => pod.as_ref().map(pod_state),
         Ok(Err(error)) => return Err(watch_failed(&format!("pod {name}"), &error)),
-        Err(_) => find(cluster, options, id).await?.as_ref().map(pod_state),
+        Err(_) => find(cluster, own_namespace, id).await?.as_ref().map(pod_state),
     };
     let what = format!("broker {id}");
     match state {

@@ -1,6 +1,6 @@
 //! A watcher that only learns which keys have changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tombolo_broker::command::BrokerAddresses;
@@ -14,6 +14,7 @@ pub(super) struct Follower {
     members: BTreeMap<ClusterId, ObservedMember>,
     exports: BTreeMap<(ServiceKey, ClusterId), Arc<StoredExport>>,
     grants: Grants,
+    service_grants: BTreeMap<ServiceKey, BTreeSet<ClusterId>>,
     trust: Option<Trust>,
     drill: Option<Drill>,
     brokers: BTreeMap<u64, BrokerAddresses>,
@@ -41,6 +42,10 @@ impl Follower {
                     let key = (service.clone(), cluster.clone());
                     let grant = state.grants.by_export.get(&key).cloned();
                     set(&mut self.grants.by_export, key, grant);
+                }
+                EntryKey::ServiceGrant(service) => {
+                    let importers = state.service_grants.get(service).cloned();
+                    set(&mut self.service_grants, service.clone(), importers);
                 }
                 EntryKey::Reservation(namespace) => {
                     let holders = state.grants.reserved.get(namespace).cloned();
@@ -72,6 +77,10 @@ impl Follower {
             .map(|((key, cluster), record)| (key, cluster, record));
         assert!(exports.eq(copies), "exports");
         assert!(self.grants == state.grants, "grants");
+        assert!(
+            self.service_grants == state.service_grants,
+            "grants for all exporters"
+        );
         assert!(self.trust == state.trust, "trust");
         assert!(self.drill == drill(state), "drill");
         assert!(self.brokers == state.brokers.active, "brokers");

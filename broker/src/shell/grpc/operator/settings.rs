@@ -1,0 +1,59 @@
+//! Operator calls that read and apply the settings of the clusterset.
+
+use tombolo_clusterset::model::settings::Change;
+use tombolo_trust::OperatorName;
+use tombolo_wire::convert::{setting_messages, settings};
+use tombolo_wire::v1;
+use tonic::Status;
+
+use super::OperatorService;
+use crate::command::Command;
+use crate::settings_plan::SettingsPlan;
+use crate::shell::grpc::{invalid, refused};
+
+impl OperatorService {
+    pub(super) fn current_settings(&self) -> v1::GetSettingsReply {
+        self.broker.read(|state| v1::GetSettingsReply {
+            clusterset: state
+                .clusterset
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            settings: setting_messages(&state.settings()),
+            members: state.members.keys().map(ToString::to_string).collect(),
+        })
+    }
+
+    /// Writes nothing if the state already has the settings. The broker must have caught up.
+    pub(super) async fn apply_settings(
+        &self,
+        by: &OperatorName,
+        request: v1::ApplyRequest,
+    ) -> Result<v1::ApplyReply, Status> {
+        let wanted = settings(&request.settings).map_err(invalid)?;
+        let state = self.broker.read(Clone::clone);
+        let unix_ms = self.broker.unix_ms();
+
+        let disk = &self.broker.seams.disk;
+        let planned = disk
+            .blocking(move || SettingsPlan::new(&state, &wanted, unix_ms))
+            .await;
+        let plan = planned
+            .map_err(|error| Status::internal(error.to_string()))?
+            .map_err(|refusal| refused(refusal.class(), refusal.to_string()))?;
+        if request.dry_run || plan.to_write.is_empty() {
+            return Ok(plan.reply);
+        }
+
+        let log_index = self.broker.commit(Command::Apply(plan.to_write)).await?.log_index;
+        for Change { old, new } in &plan.changes {
+            tracing::info!(operator = %by, setting = %new.path(), old = old.value(), new = new.value(), "setting changed");
+        }
+        tracing::info!(operator = %by, changes = plan.changes.len(), log_index, "settings applied");
+
+        Ok(v1::ApplyReply {
+            log_index,
+            ..plan.reply
+        })
+    }
+}
