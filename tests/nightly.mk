@@ -45,7 +45,7 @@ GROUP.control-plane := discovery-seeds-0 discovery-seeds-50 authorities kubernet
 GROUP.mesh := transparency protocol-suites egress-seeds istio mesh-conformance sidecars applications access egress flagger integrations
 GROUP.node-mode := node-agent node-mode $(addprefix node-mode-,failures clusters servers conformance installation)
 GROUP.ingress := edge edge-conformance edge-scale
-GROUP.installation := installer platforms policies balancers own-dns rollouts walkthrough dist-test
+GROUP.installation := installer gitops broker-chart platforms policies balancers own-dns rollouts walkthrough dist-test
 GROUP.releases := earlier earlier-brokers upgrades
 
 # The parts that have passed with this commit and its uncommitted changes.
@@ -225,7 +225,7 @@ $(OAUTH2_PROXY):
 	$(call conda,oauth2-proxy,$(OAUTH2_PROXY_VERSION))
 
 # These parts only run their tests, with the release program in real clusters. They need root.
-IN_CLUSTERS := walkthrough existing-application gateways mesh-conformance edge-conformance edge edge-scale applications node-mode node-mode-failures \
+IN_CLUSTERS := walkthrough gitops existing-application gateways mesh-conformance edge-conformance edge edge-scale applications node-mode node-mode-failures \
     node-mode-clusters node-mode-installation node-mode-servers node-mode-conformance node-agent outage drains spot-nodes \
     real-verdicts kept-connections policies balancers own-dns recovery production rollouts shared-network standby-drain standby-gitops standby-loss standby-price
 
@@ -234,6 +234,7 @@ $(IN_CLUSTERS): programs release
 	$(RELEASED) $(OWN_TESTS)
 
 walkthrough: ## The commands of the manual's first five tasks, as they are written, in real clusters
+gitops: ## The page on GitOps: Helm makes a clusterset, and a reconciler rebuilds a member
 existing-application: ## The page on existing applications, without and with the mesh: each service fails; drills and drains agree
 gateways: ## Real clusters with equal address ranges, and brokers in a cluster: founded, upgraded, replaced
 mesh-conformance: ## Gateway API's own suite for service meshes alone, over IPv4 and over IPv6
@@ -318,6 +319,10 @@ upgrades: programs release $(EARLIER_MESH) $(EARLIER_STAND_INS) $(EARLIER_BYTES)
 	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) $(OWN_TESTS); \
 	done
 
+.PHONY: broker-chart
+broker-chart: programs release $(PREVIOUS) ## The brokers' chart with Helm: interruptions, upgrades, lost disks, a group of the previous release; needs root
+	TOMBOLO_EARLIER_BIN=$(PREVIOUS) $(RELEASED) $(OWN_TESTS)
+
 .PHONY: access
 access: programs ## Access rules, their preview, the tap, costs and the dashboard in two real clusters; needs root
 	$(OWN_TESTS)
@@ -354,7 +359,7 @@ endef
 # The caller's proxies decide about failover. So the callers of a release get the budget that a clusterset of only that release
 # needs. In 0.4 and 0.5, a request on a kept connection waits for its reset, and the client may give up first.
 .PHONY: earlier
-earlier: build release $(RELEASES) ## Clusters of this version and of each release fail over to each other, and their sidecars call each other
+earlier: build release $(RELEASES) earlier-grants ## Clusters of this version and of each release fail over to each other, and their sidecars call each other
 	$(call with_earlier,$(RELEASES),aks-westeurope)
 	$(call with_earlier,$(EARLIER) $(PREVIOUS),gke-us-central1)
 	$(call with_earlier,$(EARLIER_MESH) $(EARLIER_TUNNELS),gke-us-central1,--failover-ms 2000)
@@ -363,6 +368,10 @@ earlier: build release $(RELEASES) ## Clusters of this version and of each relea
 	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) ONLY=earlier_sidecars_and_new_ones $(OWN_TESTS); \
 	done
 	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) $(RELEASED) $(OWN_TESTS)
+
+.PHONY: earlier-grants
+earlier-grants: build release $(PREVIOUS)
+	TOMBOLO_EARLIER_BIN=$(PREVIOUS) $(RELEASED) $(OWN_TESTS)
 
 .PHONY: earlier-brokers
 earlier-brokers: build release $(RELEASES) ## Groups of each release are upgraded broker by broker, under writes; needs root

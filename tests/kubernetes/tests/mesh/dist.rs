@@ -38,6 +38,14 @@ fn the_released_files_work_in_a_cluster() {
     ];
     let objects = output(&dist, &helm.to_string_lossy(), &template);
     assert!(objects.contains("kind: Deployment") && objects.contains("kind: CustomResourceDefinition"));
+    let chart = file(format!("tombolo-brokers-{version}.tgz"));
+    let template = [
+        "template",
+        &chart,
+        "--kube-version=1.37.0",
+        "--set=clusterset=prod,image=tombolo",
+    ];
+    assert!(output(&dist, &helm.to_string_lossy(), &template).contains("kind: Job"));
     let image = format!("oci-archive:{}", file(format!("{name}.oci.tar")));
     let config: Value =
         serde_json::from_str(&output(&dist, "skopeo", &["inspect", "--config", &image])).expect("JSON");

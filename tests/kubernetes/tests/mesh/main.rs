@@ -5,6 +5,7 @@
 
 mod access;
 mod applications;
+mod broker_chart;
 mod callers;
 mod cloud;
 mod dist;
@@ -15,11 +16,14 @@ mod egress;
 mod end_to_end;
 mod existing_application;
 mod flagger;
+mod gitops;
 mod node_agent;
 mod node_mode;
+mod operator;
 mod outage;
 mod pools;
 mod production;
+mod recorded;
 mod sidecars;
 mod standby;
 mod verdicts;

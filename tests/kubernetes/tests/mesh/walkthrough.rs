@@ -36,6 +36,7 @@ pub(crate) fn follow(
 ) {
     for (name, target) in [
         ("clusters", repository().join("clusters")),
+        ("helm", Program::Helm.path().expect("helm is built")),
         ("kubectl", Program::Kubectl.path().expect("kubectl is built")),
         ("tombolo", fs::canonicalize(binary()).expect("the binary exists")),
     ] {

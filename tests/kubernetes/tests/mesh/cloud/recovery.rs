@@ -2,16 +2,14 @@
 //!
 //! `c1` exports and `c2` calls. Helm has installed `c2`. `c3` is first the hub, and then the copy of `c1`.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::{env, fs};
+use std::path::Path;
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
-use tombolo_bed::{Cluster, ClusterSpec, Program, TOMBOLO_IMAGE, Testbed, tombolo_image};
+use tombolo_bed::{Cluster, ClusterSpec, TOMBOLO_IMAGE, Testbed, tombolo_image};
 use tombolo_test_support::{binary, repository, within};
 
 use super::{SYSTEM, check_no_failure, page, start_calls, text};
+use crate::operator::Operator;
 use crate::{TIMEOUT, apply, get, run};
 
 #[test]
@@ -24,11 +22,8 @@ fn a_lost_hub_is_restored_and_a_copy_takes_no_calls() {
         .in_each(|cluster| cluster.load_image(&image))
         .expect("the image is loaded");
 
-    let operator = Operator {
-        testbed: &testbed,
-        folder: tempfile::tempdir().expect("a folder"),
-    };
-    operator.install();
+    let operator = Operator::new(&testbed);
+    install(&operator);
     let callers = start_calls(testbed.cluster("c1"), testbed.cluster("c2"), "disabled");
 
     println!("the hub is lost");
@@ -140,20 +135,13 @@ fn copy_member(operator: &Operator<'_>) {
     }
 }
 
-/// A shell with `tombolo`, `kubectl` and `helm`.
-struct Operator<'a> {
-    testbed: &'a Testbed,
-    folder: TempDir,
-}
+fn install(operator: &Operator<'_>) {
+    for hub in ["c1", "c3"] {
+        make_disks(operator.testbed.cluster(hub), operator.folder.path());
+    }
 
-impl Operator<'_> {
-    fn install(&self) {
-        for hub in ["c1", "c3"] {
-            make_disks(self.testbed.cluster(hub), self.folder.path());
-        }
-
-        let chart = repository().join("clusters/chart");
-        self.succeeds(&format!(
+    let chart = repository().join("clusters/chart");
+    operator.succeeds(&format!(
             "tombolo install broker --context c3 --clusterset prod --brokers 1 --image {TOMBOLO_IMAGE}
             TOMBOLO_TOKEN=$(tombolo token create --cluster c1) tombolo join --context c1 --network c1 --image {TOMBOLO_IMAGE}
             helm install tombolo {} --kube-context c2 {SYSTEM} --create-namespace --set createNamespace=false \
@@ -161,39 +149,6 @@ impl Operator<'_> {
             TOMBOLO_TOKEN=$(tombolo token create --cluster c2) tombolo join --context c2",
             chart.display()
         ));
-    }
-
-    #[track_caller]
-    fn succeeds(&self, script: &str) -> String {
-        let output = self.shell(script);
-        println!("{}", text(&output));
-
-        assert!(output.status.success(), "{script}");
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    }
-
-    fn shell(&self, script: &str) -> Output {
-        let programs = [Program::Kubectl, Program::Helm].map(|program| program.path().expect("the program"));
-        let tombolo = fs::canonicalize(binary()).expect("the binary exists");
-        let folders = programs
-            .iter()
-            .chain([&tombolo])
-            .filter_map(|program| program.parent());
-
-        let inherited = env::var_os("PATH").unwrap_or_default();
-        let folders: Vec<PathBuf> = folders
-            .map(Path::to_owned)
-            .chain(env::split_paths(&inherited))
-            .collect();
-        Command::new("timeout")
-            .args(["600", "bash", "-euo", "pipefail", "-c", script])
-            .current_dir(self.folder.path())
-            .env("PATH", env::join_paths(folders).expect("a path"))
-            .env("KUBECONFIG", self.testbed.kubeconfig())
-            .env("TOMBOLO_IDENTITY", "tombolo-operator/operator")
-            .output()
-            .expect("the shell runs")
-    }
 }
 
 fn make_disks(cluster: &Cluster, folder: &Path) {

@@ -1,19 +1,18 @@
 //! A drain beside Helm and Flux's reconciler, with a chart of `helm create` and a load balancer that is slower than a step.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
 use tempfile::{NamedTempFile, TempDir};
 use tombolo_bed::{Cluster, Program, program_image};
-use tombolo_test_support::go::Source;
 use tombolo_test_support::{eventually, within};
 
 use super::drain::start_haproxy;
-use super::load::{self, Load, RecordedProcess, count};
+use super::load::{self, Load, count};
 use super::stage::{PAGE, Stage, await_condition, await_field, field, kubectl, manifest, open_gateway};
 use crate::pools::now_ms;
+use crate::recorded::{reconcile, reconciler};
 use crate::{TIMEOUT, apply};
 
 /// The line that the page tells users to delete.
@@ -62,7 +61,7 @@ fn a_drain_survives_syncs_and_a_release() {
     chart.helm(two, "upgrade", "1");
     let git = chart.folder.path().join("git.yaml");
     fs::write(&git, chart.helm(one, "template", "1")).expect("written");
-    let first = reconcile(&reconciler, one, &git);
+    let first = reconcile(&reconciler, one, &git, "shop");
     apply(one, &manifest(PAGE, "ServiceExport").replace("1-30", "6-30"));
     await_condition(one, "usual size 6");
     await_field(one, "deployment", ".status.readyReplicas", "6");
@@ -70,7 +69,7 @@ fn a_drain_survives_syncs_and_a_release() {
     // Flux corrects the drift of a Helm release with the same library.
     let drift = chart.folder.path().join("drift.yaml");
     fs::write(&drift, chart.helm(two, "template", "1")).expect("written");
-    let second = reconcile(&reconciler, two, &drift);
+    let second = reconcile(&reconciler, two, &drift, "shop");
     within(TIMEOUT, "the warning ends", || {
         let (_, text) = stage.tombolo("drain c1 --dry-run");
         (text.contains("needs") && !text.contains("also manages"))
@@ -160,24 +159,4 @@ impl Chart {
         );
         String::from_utf8(output.stdout).expect("text")
     }
-}
-
-fn reconciler() -> PathBuf {
-    let source = Source {
-        name: "reconciler",
-        folder: Path::new(env!("CARGO_MANIFEST_DIR")).join("go/reconciler"),
-        package: ".".to_owned(),
-        linker_flags: "-s -w".to_owned(),
-        is_test: false,
-    };
-    source.binary().expect("the program is built")
-}
-
-fn reconcile(program: &Path, cluster: &Cluster, file: &Path) -> RecordedProcess {
-    let mut command = Command::new(program);
-    command
-        .arg(file)
-        .args(["shop", "20s"])
-        .env("KUBECONFIG", cluster.plane().kubeconfig());
-    RecordedProcess::start(&mut command)
 }

@@ -1,16 +1,15 @@
 //! Twenty calls a second from outside the clusters: `queue/main.go`.
 
-use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tempfile::NamedTempFile;
 use tombolo_test_support::go::Source;
-use tombolo_test_support::{Running, within};
+use tombolo_test_support::within;
 
 use crate::TIMEOUT;
 use crate::pools::now_ms;
+use crate::recorded::RecordedProcess;
 
 pub(super) fn program() -> PathBuf {
     let source = Source {
@@ -27,26 +26,6 @@ pub(super) fn free_address(ip: IpAddr) -> SocketAddr {
     TcpListener::bind((ip, 0))
         .and_then(|listener| listener.local_addr())
         .expect("a free port")
-}
-
-/// A running program, and what it has printed.
-pub(super) struct RecordedProcess {
-    _process: Running,
-    output: NamedTempFile,
-}
-
-impl RecordedProcess {
-    pub(super) fn start(command: &mut Command) -> Self {
-        let output = NamedTempFile::new().expect("a file");
-        Self {
-            _process: Running::start(command.stdout(output.reopen().expect("a file"))),
-            output,
-        }
-    }
-
-    pub(super) fn text(&self) -> String {
-        fs::read_to_string(&self.output).expect("readable")
-    }
 }
 
 pub(super) struct Load(RecordedProcess);

@@ -6,8 +6,8 @@ use tombolo_bed::Cluster;
 use tombolo_clusterset::operations::scaling::RELEASE_AFTER;
 use tombolo_test_support::{throughout, within};
 
-use super::load::RecordedProcess;
 use super::stage::{PAGE, Stage, await_condition, await_field, field, kubectl, manifest};
+use crate::recorded::RecordedProcess;
 use crate::{TIMEOUT, apply, await_agent_metric};
 
 /// Long enough to count as a loss.
