@@ -13,6 +13,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/fluxcd/cli-utils/pkg/kstatus/polling"
 	"github.com/fluxcd/pkg/ssa"
 	"github.com/fluxcd/pkg/ssa/normalize"
 	"github.com/fluxcd/pkg/ssa/utils"
@@ -29,7 +30,8 @@ func main() {
 	check(err)
 
 	owner := ssa.Owner{Field: "kustomize-controller", Group: "kustomize.toolkit.fluxcd.io"}
-	manager := ssa.NewResourceManager(cluster, nil, owner)
+	poller := polling.NewStatusPoller(cluster, cluster.RESTMapper(), polling.Options{})
+	manager := ssa.NewResourceManager(cluster, poller, owner)
 
 	for ; ; time.Sleep(interval) {
 		if err := reconcile(manager, os.Args[1], os.Args[2]); err != nil {
@@ -48,7 +50,10 @@ func reconcile(manager *ssa.ResourceManager, file, namespace string) error {
 		return err
 	}
 	for _, object := range objects {
-		object.SetNamespace(namespace)
+		// An unknown kind has its definition in this file, and counts as namespaced.
+		if isNamespaced, err := manager.Client().IsObjectNamespaced(object); isNamespaced || err != nil {
+			object.SetNamespace(namespace)
+		}
 	}
 	if err := normalize.UnstructuredList(objects); err != nil {
 		return err
@@ -56,7 +61,7 @@ func reconcile(manager *ssa.ResourceManager, file, namespace string) error {
 
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	changes, err := manager.ApplyAll(ctx, objects, ssa.DefaultApplyOptions())
+	changes, err := manager.ApplyAllStaged(ctx, objects, ssa.DefaultApplyOptions())
 	if err != nil {
 		return err
 	}

@@ -31,16 +31,20 @@ fn start() -> Testbed {
 /// An operator with disks for `count` brokers.
 fn operator_with_disks(testbed: &Testbed, count: usize) -> Operator<'_> {
     let operator = Operator::new(testbed);
-    provide_disks(testbed, &operator, count);
+    let folder = operator.folder.path().join("disks");
+
+    testbed
+        .cluster("hub")
+        .add_volumes(&folder, count)
+        .expect("the volumes are made");
     operator
 }
 
-/// The hub then has `count` disks in all.
-fn provide_disks(testbed: &Testbed, operator: &Operator<'_>, count: usize) {
-    testbed
-        .cluster("hub")
-        .add_volumes(&operator.folder.path().join("disks"), count)
-        .expect("the volumes are made");
+/// Reserves the disk `number` for `claim`, which is JSON. `null` frees it.
+fn reserve_disk(operator: &Operator<'_>, number: usize, claim: &str) {
+    operator.succeeds(&format!(
+        r#"{KUBECTL} patch persistentvolume disk-{number} --type merge --patch '{{"spec": {{"claimRef": {claim}}}}}'"#
+    ));
 }
 
 /// The command that installs or upgrades the release. `values` are further lines.
@@ -99,7 +103,8 @@ fn await_brokers(operator: &Operator<'_>, ids: &[u64]) {
 #[ignore = "needs real clusters; `make broker-chart` runs it"]
 fn an_interrupted_job_makes_one_clusterset_and_no_secret_has_its_key() {
     let testbed = start();
-    let operator = Operator::new(&testbed);
+    let operator = operator_with_disks(&testbed, 3);
+    (1..=3).for_each(|number| reserve_disk(&operator, number, r#"{"namespace": "default", "name": "none"}"#));
     let watch = "exec kubectl --context hub get secrets --all-namespaces --watch -o json";
     let secrets = RecordedProcess::start(&mut operator.command(watch));
     let install = helm(&operator, TOMBOLO_IMAGE, SETTINGS);
@@ -108,19 +113,21 @@ fn an_interrupted_job_makes_one_clusterset_and_no_secret_has_its_key() {
         scope.spawn(|| operator.succeeds(&install));
 
         // A broker without a disk holds the Job, so that no run ends before the last interruption.
-        for (step, disks) in [
-            ("Service tombolo-brokers/tombolo-broker-1", 0),
-            ("StatefulSet tombolo-brokers/tombolo-broker-1", 1),
-            ("broker 1 is ready", 1),
-            ("StatefulSet tombolo-brokers/tombolo-broker-2", 2),
-            ("StatefulSet tombolo-brokers/tombolo-broker-3", 3),
+        for (step, freed_disk) in [
+            ("Service tombolo-brokers/tombolo-broker-1", None),
+            ("StatefulSet tombolo-brokers/tombolo-broker-1", Some(1)),
+            ("broker 1 is ready", None),
+            ("has no disk yet", Some(2)),
+            ("has no disk yet", Some(3)),
         ] {
             within(3 * TIMEOUT, step, || {
                 let log = job_log(&operator);
                 log.contains(step).then_some(()).ok_or(log)
             });
             operator.succeeds(&format!("{KUBECTL} delete pods {JOB_PODS}"));
-            provide_disks(&testbed, &operator, disks);
+            if let Some(number) = freed_disk {
+                reserve_disk(&operator, number, "null");
+            }
         }
     });
 
