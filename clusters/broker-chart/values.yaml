@@ -26,7 +26,7 @@ settings: {}
 # lan, or wan for slower disks and longer round trips.
 # profile: lan
 
-# These also apply to the pod of the Job.
+# These also apply to the pod of the Job, which keeps no omitted option.
 # pullSecrets: []
 # pullPolicy: IfNotPresent
 # resources: { cpu: 100m, memory: 128Mi, cpuLimit: "", memoryLimit: "" }

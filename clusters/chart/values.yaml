@@ -146,7 +146,7 @@ join:
   root: ""
   # It goes into the Secret `tombolo-join`. Keep it out of git.
   token: ""
-  # IP:PORT of brokers.
+  # IP:PORT of brokers. With `root`, agents also try them after the join.
   brokers: []
   # Take the place of a member of the same id: for a cluster that was built anew. One that still has its Secret `tombolo-identity` keeps
   # that identity; first `tombolo evict ID --yes` and `tombolo leave --context … --evicted`.

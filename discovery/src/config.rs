@@ -286,6 +286,22 @@ impl Section {
         }
     }
 
+    /// The clusterset to join with a secret of the cluster.
+    #[must_use]
+    pub fn join(&self) -> Option<&JoinSection> {
+        match &self.platform {
+            PlatformSection::Directory(_) => None,
+            PlatformSection::Kubernetes(kubernetes) => kubernetes.join.as_ref(),
+        }
+    }
+
+    /// `brokers`, and those of [`Self::join`]. After a restore at new addresses, Git changes the latter.
+    #[must_use]
+    pub fn configured_brokers(&self) -> Vec<HostPort> {
+        let of_join = self.join().into_iter().flat_map(|join| &join.brokers);
+        self.brokers.iter().chain(of_join).cloned().collect()
+    }
+
     /// Whether clients without a sidecar prefer their own cluster.
     #[must_use]
     pub fn local_first(&self) -> bool {

@@ -433,7 +433,7 @@ async fn call_as_member<F: Future<Output = Result<(), Status>>>(
     let site = &config.site;
     let identity = ClusterIdentity::load(&site.data_dir, &site.cluster, seams.clone())?;
     let membership = load_membership(&site.data_dir, seams).await?;
-    let brokers = known_brokers(&membership, &config.section.brokers);
+    let brokers = known_brokers(&membership, &config.section.configured_brokers());
     if brokers.is_empty() {
         return Err(JoinError::NoBrokers);
     }

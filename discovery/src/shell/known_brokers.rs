@@ -82,7 +82,7 @@ pub async fn report_waiting_copy(
 ) -> Result<(), identity::Error> {
     let identity = ClusterIdentity::load(data_dir, &config.site.cluster, seams.clone())?;
     let membership = load_membership(data_dir, seams).await?;
-    let brokers = known_brokers(&membership, &config.section.brokers);
+    let brokers = known_brokers(&membership, &config.section.configured_brokers());
 
     let mut unreached = Vec::new();
     for broker in ip_addresses(&brokers, &mut unreached).await {

@@ -204,7 +204,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
 
     tasks.essential("platform", run_platform(platform, requested, shutdown.clone()));
 
-    let known = known_brokers(&membership, &section.brokers);
+    let known = known_brokers(&membership, &section.configured_brokers());
     let (brokers_sender, wanted) = watch::channel(known);
     let brokers = start_lookups(&mut tasks, "broker-names", wanted, NameCache::default());
     let (_fixed_list, wanted) = watch::channel(advertised.list.clone());
@@ -344,7 +344,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         description: description_sender,
         leading,
         brokers: brokers_sender,
-        configured_brokers: section.brokers,
+        configured_brokers: section.configured_brokers(),
         removed_brokers: removed_sender,
         advertised,
         lost_restrictions,
@@ -414,7 +414,17 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
         Source::Platform(_) => identity.with_replicas(section.leaf_ttl()),
     });
     let membership = identity::load_membership(&data_dir, seams).await?;
-    let brokers = known_brokers(&membership, &section.brokers);
+    let brokers = known_brokers(&membership, &section.configured_brokers());
+    if let Some(join) = section
+        .join()
+        .filter(|join| join.root.trust_domain.as_str() != membership.trust_domain)
+    {
+        tracing::warn!(
+            trust_domain = membership.trust_domain,
+            root = %join.root,
+            "`join.root` names another clusterset, but this cluster stays in its own; to move it, run `tombolo leave` first"
+        );
+    }
 
     // Otherwise each start would withdraw the gateways for a moment.
     let mut resolved = NameCache::default();

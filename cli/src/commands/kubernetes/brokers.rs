@@ -137,8 +137,12 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
     }
 
     let platform = platform::detect(&cluster).await?;
-    let options = existing.options(kube.namespace, platform, given)?;
     let mut progress = ProgressLines { dry_run: false };
+    if as_chart {
+        chart::report_kept_options(&given, &existing, &mut progress)?;
+    }
+
+    let options = existing.options(kube.namespace, platform, given)?;
     let existing = preflight(&cluster, platform, &options, existing, &mut progress).await?;
     let answering = match &backup {
         Some(backup) => restore_group(&cluster, &options, &existing, backup, out, &mut progress).await?,
@@ -242,6 +246,13 @@ async fn start_all(
     let after = installed(cluster, options.namespace.as_str()).await?;
     let started = after.started_ids();
     let plan = BrokerPlan::new(options.count, group, &after.installed_ids(), &started);
+    if plan.to_run.len() > usize::from(options.count) {
+        progress.action_required(&format!(
+            "{} brokers keep running instead of {}; remove the others with `tombolo broker remove`, and run this again",
+            plan.to_run.len(),
+            options.count
+        ));
+    }
     let mut all = prepare(cluster, options, &plan.to_run, progress).await?;
 
     // Start stopped brokers first. Taking down another one for its upgrade could cost the group its quorum.

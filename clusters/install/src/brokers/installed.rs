@@ -177,13 +177,7 @@ impl Installed {
             let version = labels.and_then(|labels| labels.get("app.kubernetes.io/version"));
             versions::check_upgrade_from(version.map_or("", String::as_str)).map_err(OptionError::Version)?;
         }
-        let known = match &self.stored_options {
-            Some(text) => serde_saphyr::from_str(text).map_err(|error| OptionError::StoredOptions {
-                name: OPTIONS_CONFIG_MAP,
-                reason: error.to_string(),
-            })?,
-            None => self.current_values(),
-        };
+        let known = self.known_values()?;
         let mut requested = given.into().over(&known)?;
         if !self.has_run() {
             requested = defaults::of_platform(platform, &requested).over(requested);
@@ -192,6 +186,20 @@ impl Installed {
             requested.check_changes(&known, self.has_run())?;
         }
         BrokerOptions::new(namespace, requested)
+    }
+
+    /// The options of the last run.
+    ///
+    /// # Errors
+    /// If the stored options are invalid.
+    pub fn known_values(&self) -> Result<BrokerValues, OptionError> {
+        let Some(text) = &self.stored_options else {
+            return Ok(self.current_values());
+        };
+        serde_saphyr::from_str(text).map_err(|error| OptionError::StoredOptions {
+            name: OPTIONS_CONFIG_MAP,
+            reason: error.to_string(),
+        })
     }
 
     /// The options of existing brokers without stored options, read from their objects.

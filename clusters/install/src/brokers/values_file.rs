@@ -5,6 +5,7 @@
 use serde_json::{Map, Value};
 
 use super::BrokerValues;
+use super::values::default_requests;
 use crate::values::ValuesError;
 
 /// The option for which an empty text is a value: no class.
@@ -12,6 +13,16 @@ const PRIORITY_CLASS: &str = "priorityClassName";
 
 /// The mapping that is replaced as a whole.
 const RESOURCES: &str = "resources";
+
+/// The options that every group has, or that cannot change. Nobody expects their omission to remove them.
+const PERMANENT: [&str; 6] = [
+    "clusterset",
+    "brokers",
+    "image",
+    "storage",
+    "storageClass",
+    "loadBalancerClass",
+];
 
 /// The options of one run.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -56,7 +67,12 @@ impl ValuesFile {
             }
         }
 
-        let shape = |error: serde_json::Error| ValuesError::BrokerShape(error.to_string());
+        if let Some(resources) = keys.get_mut(RESOURCES).and_then(Value::as_object_mut) {
+            let defaults = default_requests();
+            resources.entry("cpu").or_insert(defaults.cpu.into());
+            resources.entry("memory").or_insert(defaults.memory.into());
+        }
+
         Ok(Self {
             values: serde_json::from_value(keys.into()).map_err(shape)?,
             trust_domain: trust_domain
@@ -72,7 +88,6 @@ impl ValuesFile {
     /// # Errors
     /// Never: every option can be left out.
     pub fn over(self, known: &BrokerValues) -> Result<BrokerValues, ValuesError> {
-        let shape = |error: serde_json::Error| ValuesError::BrokerShape(error.to_string());
         let mut known = serde_json::to_value(known).map_err(shape)?;
 
         for (option, entry) in &self.removed {
@@ -88,6 +103,21 @@ impl ValuesFile {
             .map_err(shape)?
             .over(self.values))
     }
+
+    /// The options of `known` that stay only because this file omits them, such as `sourceRanges: ["10.0.0.0/8"]`. A revert in Git
+    /// leaves such options behind.
+    ///
+    /// # Errors
+    /// Never: options are always JSON.
+    pub fn kept(&self, known: &BrokerValues) -> Result<Vec<String>, ValuesError> {
+        let given = serde_json::to_value(&self.values).map_err(shape)?;
+        let result = serde_json::to_value(self.clone().over(known)?).map_err(shape)?;
+
+        let options = result.as_object().into_iter().flatten();
+        let kept = options
+            .filter(|(option, value)| given[option] != **value && !PERMANENT.contains(&option.as_str()));
+        Ok(kept.map(|(option, value)| format!("{option}: {value}")).collect())
+    }
 }
 
 impl From<BrokerValues> for ValuesFile {
@@ -97,6 +127,14 @@ impl From<BrokerValues> for ValuesFile {
             ..Self::default()
         }
     }
+}
+
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "`map_err` passes the error by value"
+)]
+fn shape(error: serde_json::Error) -> ValuesError {
+    ValuesError::BrokerShape(error.to_string())
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -127,6 +165,10 @@ mod tests {
                 "{clusterset: prod, priorityClassName: ''}",
             ),
             (
+                "{resources: {cpu: 1}}",
+                &KNOWN.replace("profile", "resources: {cpu: 1, memory: 128Mi}, profile"),
+            ),
+            (
                 "{annotations: {team: '', zone: b}}",
                 &KNOWN.replace("team: a", "zone: b"),
             ),
@@ -136,6 +178,19 @@ mod tests {
             let expected: BrokerValues = serde_saphyr::from_str(expected).unwrap();
             assert_eq!(file(text).unwrap().over(&known).unwrap(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn options_that_a_revert_leaves_behind_are_named() {
+        let known: BrokerValues = serde_saphyr::from_str(KNOWN).unwrap();
+        let kept = |text: &str| file(text).unwrap().kept(&known).unwrap();
+
+        assert_eq!(
+            kept("{profile: lan, annotations: {}}"),
+            [r#"sourceRanges: ["10.0.0.0/8"]"#]
+        );
+        assert_eq!(kept(&KNOWN.replace(", team: a", "")).len(), 1);
+        assert!(kept(KNOWN).is_empty());
     }
 
     #[test]

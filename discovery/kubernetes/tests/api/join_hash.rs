@@ -69,7 +69,7 @@ fn only_the_secret_of_a_new_hash_admits_a_cluster() {
             outcome("east", "reader", JoinSecret::new(public).unwrap()).contains("do not have this joinHash")
         );
     }
-    assert!(outcome("west", "other", secret("first")).contains("was not for cluster west"));
+    assert!(outcome("west", "other", secret("first")).contains("do not have this joinHash"));
     assert_eq!(outcome("east", "original", secret("first")), "joined");
 
     clusterset.apply_hashes([("east", secret("second").hash())]);
@@ -143,6 +143,14 @@ fn an_agent_creates_its_secret_shows_the_hash_and_joins_when_that_is_applied() {
         }),
         ..KubernetesSection::default()
     });
+    assert!(
+        replica
+            .config
+            .section
+            .configured_brokers()
+            .contains(&clusterset.broker.into()),
+        "the agent also tries these brokers after its join"
+    );
     replica.launch_agent();
     east.until("the agent waits", &true, |_| {
         replica.readiness().contains("run `tombolo apply`")

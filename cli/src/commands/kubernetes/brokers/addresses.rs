@@ -84,7 +84,7 @@ pub(super) fn advice_for_members(brokers: &[(u64, Addresses)]) -> String {
         .map(|(_, addresses)| format!(" --also-broker {}", addresses.api));
 
     format!(
-        "no member knows these addresses. For each one, run `tombolo join --context CONTEXT{}`",
+        "no member knows these addresses. For each one, run `tombolo join --context CONTEXT{}`. With Helm, put them into `join.brokers` or `brokers`",
         flags.collect::<String>()
     )
 }

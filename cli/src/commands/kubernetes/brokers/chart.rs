@@ -28,6 +28,20 @@ pub(super) fn parse_values(name: &str, bytes: &[u8]) -> Result<ValuesFile> {
     ValuesFile::new(keys.unwrap_or_default()).with_context(|| format!("{name} is invalid"))
 }
 
+/// An omitted option stays. So a revert of the values does not remove an option that has locked everyone out.
+pub(super) fn report_kept_options(
+    values: &ValuesFile,
+    existing: &Installed,
+    progress: &mut dyn Progress,
+) -> Result<()> {
+    for option in values.kept(&existing.known_values()?)? {
+        progress.action_required(&format!(
+            "the brokers keep `{option}` from an earlier run. Add it to the values, or remove it with an empty value"
+        ));
+    }
+    Ok(())
+}
+
 /// A sync of a rebuilt hub must not create a new clusterset, which no member would trust.
 pub(super) fn check_exists(trust_domain: &str, existing: &Installed) -> Result<()> {
     ensure!(

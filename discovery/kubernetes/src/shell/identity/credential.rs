@@ -5,7 +5,6 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tombolo_daemon::address::HostPort;
-use tombolo_discovery::config::{JoinSection, PlatformSection};
 use tombolo_discovery::{Config, JoinArgs, JoinCredential};
 use tombolo_trust::JoinSecret;
 
@@ -15,7 +14,7 @@ const SECRET_KEY: &str = "secret";
 
 /// A Secret with a new random `secret`. The error says what is missing if `config` names no clusterset.
 pub(super) fn new_join_secret(config: &Config) -> Result<Secret, String> {
-    if join_section(config).is_none() {
+    if config.section.join().is_none() {
         return Err(format!(
             "there is neither a Secret {IDENTITY_SECRET} nor a Secret {JOIN_SECRET} with a join token; run `tombolo join --context …`"
         ));
@@ -43,7 +42,7 @@ pub(super) fn join_args(secret: &Secret, config: &Config) -> Result<JoinArgs, St
         (!text.is_empty()).then_some(text)
     };
 
-    if let (None, Some(section)) = (text("token"), join_section(config)) {
+    if let (None, Some(section)) = (text("token"), config.section.join()) {
         let own = bytes(SECRET_KEY).ok_or_else(|| {
             format!("the Secret {JOIN_SECRET} has no `{SECRET_KEY}`; add one, or delete the Secret to get a random one")
         })?;
@@ -77,11 +76,4 @@ fn broker(text: &str) -> Result<HostPort, String> {
     let text = text.trim();
     text.parse()
         .map_err(|_| format!("`brokers` of the Secret {JOIN_SECRET} names '{text}', which is not HOST:PORT"))
-}
-
-fn join_section(config: &Config) -> Option<&JoinSection> {
-    match &config.section.platform {
-        PlatformSection::Kubernetes(section) => section.join.as_ref(),
-        PlatformSection::Directory(_) => None,
-    }
 }
