@@ -13,8 +13,8 @@ use crate::watch_events::export_key;
 /// Most exports in each list of the reply. The others are only counted.
 const EXPORTS_LISTED: usize = 1_000;
 
-/// Most clusters that the reply names for one export.
-const IMPORTERS_LISTED: usize = 10;
+/// Most clusters that the reply names for one export, and most services in a warning.
+const NAMES_LISTED: usize = 10;
 
 /// The plan for one request.
 #[derive(Debug)]
@@ -53,6 +53,7 @@ impl SettingsPlan {
             ..v1::ApplyReply::default()
         };
         if !changes.is_empty() {
+            reply.warnings.extend(unexported_services(before, &changes));
             list_endings(before, &after, &mut reply);
         }
         Ok(Self {
@@ -88,6 +89,28 @@ fn hash_warnings(before: &State, after: &State, wanted: &Settings) -> Vec<String
     wanted.iter().filter_map(warning).collect()
 }
 
+/// Names the new restrictions of services that nobody exports. A misspelt name leaves the real service open.
+fn unexported_services(state: &State, changes: &[Change]) -> Option<String> {
+    let unexported = changes
+        .iter()
+        .filter_map(|change| match (&change.old, &change.new) {
+            (Setting::Importers(_, None), Setting::Importers(service, _)) => {
+                Some(service).filter(|service| !state.exports.contains_key(service))
+            }
+            _ => None,
+        });
+    let all = Vec::from_iter(unexported);
+    let named = Vec::from_iter(all.iter().take(NAMES_LISTED).map(ToString::to_string)).join(", ");
+
+    match all.len() {
+        0 => None,
+        1..=NAMES_LISTED => Some(format!("no cluster exports {named} yet; check the spelling")),
+        count => Some(format!(
+            "no cluster exports {count} of these services yet, such as {named}; check the spelling"
+        )),
+    }
+}
+
 fn list_endings(before: &State, after: &State, reply: &mut v1::ApplyReply) {
     for stored in before.all_exports() {
         let service = &stored.export.key;
@@ -120,7 +143,7 @@ fn ended_import(
     let (count, named): (usize, BTreeSet<ClusterId>) = match before.importers(service, exporter) {
         Some(granted) => {
             let ended = || granted.difference(&remaining).filter(is_other_member);
-            (ended().count(), ended().take(IMPORTERS_LISTED).cloned().collect())
+            (ended().count(), ended().take(NAMES_LISTED).cloned().collect())
         }
         None => {
             let others = before.members.len().saturating_sub(1);
@@ -130,7 +153,7 @@ fn ended_import(
                 .filter(|id| *id != exporter && !remaining.contains(*id));
             (
                 others.saturating_sub(remaining.iter().filter(is_other_member).count()),
-                ended.take(IMPORTERS_LISTED).cloned().collect(),
+                ended.take(NAMES_LISTED).cloned().collect(),
             )
         }
     };

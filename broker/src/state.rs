@@ -102,7 +102,7 @@ pub struct State {
     pub service_grants: BTreeMap<ServiceKey, BTreeSet<ClusterId>>,
     /// The clusters that settings have named.
     pub declared: BTreeMap<ClusterId, DeclaredCluster>,
-    /// Every join hash that was ever applied.
+    /// Each join hash with each cluster that has had it, and the hashes that no cluster may get again.
     pub join_hashes: BTreeSet<TokenId>,
     /// The label by which each namespace is confined.
     pub confined: BTreeMap<Namespace, String>,

@@ -12,6 +12,7 @@ use tombolo_clusterset::model::name::excerpt;
 use tombolo_clusterset::model::settings::{JoinHash, Path, Setting, Settings};
 use tombolo_clusterset::model::steering::{ClusterLabels, LABELS_MAX, WEIGHTS, check_label_text};
 use tombolo_clusterset::{ClusterId, Label, Namespace};
+use tombolo_trust::JoinSecret;
 
 use self::document::{ClusterEntry, Clusters, Entries, NamespaceEntry, Text};
 pub(crate) use self::document::{Fault, parse_yaml};
@@ -91,21 +92,33 @@ impl SettingsFile {
             return Err(Fault::new(*line, message));
         }
 
-        let after: Settings = current.iter().chain(self.settings.iter()).cloned().collect();
-        let used: BTreeSet<&String> = after.iter().flat_map(label_names).collect();
-        for change in self.settings.changes(current) {
-            if let Setting::ConfineBy(_, Some(label)) = &change.new
-                && !used.contains(label)
-            {
-                let line = self.lines.get(&change.new.path()).copied().unwrap_or_default();
-                let message = format!(
-                    "no cluster has the label {label}, so no call could cross clusters; add it to their `labels`"
-                );
-                return Err(Fault::new(line, message));
-            }
-        }
-        Ok(())
+        self.check_confinements(current)
     }
+
+    /// Finds a confinement whose label no cluster would have, because the file changes either.
+    fn check_confinements(&self, current: &Settings) -> Result<(), Fault> {
+        let after: Settings = current.iter().chain(self.settings.iter()).cloned().collect();
+        let unmet_before = BTreeSet::from_iter(unmet_confinements(current));
+
+        let Some((path, label)) = unmet_confinements(&after).find(|unmet| !unmet_before.contains(unmet))
+        else {
+            return Ok(());
+        };
+        let message = format!(
+            "no cluster has the label {label}, which {path} names, so no call could cross clusters; add it to their `labels`"
+        );
+        Err(Fault::new(self.lines.get(&path).copied().unwrap_or(1), message))
+    }
+}
+
+/// The confinements whose label no cluster has.
+fn unmet_confinements(settings: &Settings) -> impl Iterator<Item = (Path, &String)> {
+    let used: BTreeSet<&String> = settings.iter().flat_map(label_names).collect();
+
+    settings.iter().filter_map(move |setting| match setting {
+        Setting::ConfineBy(_, Some(label)) if !used.contains(label) => Some((setting.path(), label)),
+        _ => None,
+    })
 }
 
 fn label_names(setting: &Setting) -> impl Iterator<Item = &String> {
@@ -147,6 +160,12 @@ impl Reader {
 
         if let Some(text) = &entry.join_hash {
             let hash = parse_unless_empty(text)?;
+            if hash.is_some_and(|hash| JoinSecret::is_hash_of_nothing(&hash)) {
+                return Err(fault(
+                    text,
+                    "this is the hash of an empty text; check the command that has made it",
+                ));
+            }
             if let Some(other) = hash.and_then(|hash| self.hashes.insert(hash, id.clone())) {
                 return Err(fault(
                     text,

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tombolo_clusterset::model::settings::{Setting, Settings};
 use tombolo_clusterset::{ClusterId, ClusterView, Namespace};
-use tombolo_trust::TokenId;
 
 use super::{DeclaredCluster, Entry, EntryKey, Refusal, State, Verdict};
 use crate::command::Reply;
@@ -55,7 +54,7 @@ impl State {
         let mut reserved = self.grants.reserved.len();
         let mut confined = self.confined.len();
         let mut granted = self.service_grants.len();
-        let mut hashes = self.join_hashes.len();
+        let mut new_hashes = 0;
 
         for setting in settings.iter() {
             match setting {
@@ -67,9 +66,7 @@ impl State {
                 }
                 Setting::JoinHash(id, hash) => {
                     declared.insert(id);
-                    let is_new =
-                        hash.is_some_and(|hash| !self.join_hashes.contains(&TokenId::of_hash(&hash)));
-                    hashes += usize::from(is_new);
+                    new_hashes += usize::from(hash.is_some_and(|hash| self.is_join_hash_new(id, &hash)));
                 }
                 Setting::Exporters(namespace, Some(clusters)) if clusters.is_empty() => {
                     return Err(Refusal::EmptyReservation(namespace.clone()));
@@ -96,7 +93,10 @@ impl State {
                 declared.len() > DECLARED_CLUSTERS_MAX,
                 Refusal::TooManyDeclaredClusters,
             ),
-            (hashes > JOIN_HASHES_MAX, Refusal::TooManyJoinHashes),
+            (
+                new_hashes > JOIN_HASHES_MAX.saturating_sub(self.join_hashes.len()),
+                Refusal::TooManyJoinHashes,
+            ),
             (reserved > RESERVATIONS_MAX, Refusal::TooManyReservations),
             (confined > CONFINEMENTS_MAX, Refusal::TooManyConfinements),
             (granted > SERVICE_GRANTS_MAX, Refusal::TooManyServiceGrants),

@@ -234,6 +234,58 @@ fn a_hash_admits_one_cluster_once() {
 }
 
 #[test]
+fn only_an_unused_hash_moves_to_another_cluster() {
+    let hash = |name: &str, byte: u8| Setting::JoinHash(cluster(name), Some(JoinHash([byte; 32])));
+    let is_open = |log: &Log, name: &str, byte: u8| {
+        log.state
+            .is_join_hash_open(&cluster(name), &JoinHash([byte; 32]), log.now)
+    };
+    let mut log = Log::busy();
+
+    log.done(command([
+        hash("a", 12),
+        hash("b", 11),
+        hash("misspelt", 13),
+        hash("west", 14),
+    ]));
+    log.done(command([hash("a", 11), hash("b", 12), hash("c", 13)]));
+    assert!(is_open(&log, "a", 11) && is_open(&log, "b", 12) && is_open(&log, "c", 13));
+    assert!(
+        !log.state
+            .settings()
+            .iter()
+            .any(|setting| *setting == hash("misspelt", 13))
+    );
+
+    log.done(Command::Evict {
+        cluster: cluster("west"),
+    });
+    log.done(command([hash("d", 14)]));
+    assert!(!is_open(&log, "d", 14), "its cluster is evicted");
+
+    log.now += 9 * 24 * 3600 * 1000;
+    log.done(command([hash("e", 13)]));
+    assert!(!is_open(&log, "e", 13), "it has expired");
+}
+
+#[test]
+fn a_plan_warns_of_a_new_restriction_that_no_export_has() {
+    let mut log = Log::busy();
+    let wanted = [grant("shop/cart", &[]), grant("shop/crat", &[])];
+    let warnings = |log: &Log| {
+        let plan = SettingsPlan::new(&log.state, &Settings::from_iter(wanted.clone()), log.now);
+        plan.unwrap().reply.warnings
+    };
+
+    assert_eq!(
+        warnings(&log),
+        ["no cluster exports shop/crat yet; check the spelling"]
+    );
+    log.done(command(wanted.clone()));
+    assert!(warnings(&log).is_empty());
+}
+
+#[test]
 fn a_plan_names_what_ends_and_is_empty_the_second_time() {
     let mut log = Log::busy();
     let wanted = Settings::from_iter([

@@ -85,10 +85,10 @@ impl Outcome {
             Vec::from_iter(missing.map(|id| format!("the member {id} is not in the file, and stays")));
         warnings.extend(reply.warnings);
 
-        let changed = |Change { old, new }| ChangedSetting {
-            setting: new.path().to_string(),
-            old: old.value(),
-            new: new.value(),
+        let changed = |change: Change| ChangedSetting {
+            setting: change.new.path().to_string(),
+            old: change.old_value(),
+            new: change.new.value(),
         };
         let ended_import = |ended: v1::EndedImport| EndedImport {
             export: ended.export.unwrap_or_default().into(),

@@ -59,7 +59,9 @@ async fn leave(target: &Target, config: &Path, args: &Leave) -> Result<()> {
 pub(crate) async fn evict(target: &Target, cluster: &ClusterId, yes: bool) -> Result<()> {
     let connector = BrokerConnector::from_target(target)?;
     if !yes {
-        let consequence = format!("closes the tunnels of {cluster} and removes its exports");
+        let consequence = format!(
+            "closes the tunnels of {cluster} and removes its exports, or deletes its settings if it is no member"
+        );
         confirm(cluster.as_str(), &consequence)?;
     }
     let mut client = connector.connect().await?;
@@ -71,6 +73,12 @@ pub(crate) async fn evict(target: &Target, cluster: &ClusterId, yes: bool) -> Re
         .await
         .map_err(|status| status_error(&status))?
         .into_inner();
+
+    if reply.has_deleted_settings {
+        return print_line(&format!(
+            "{cluster} was no member, and its settings are deleted. Remove it from the file of `tombolo apply` too"
+        ));
+    }
     print_line(&format!(
         "{cluster} is evicted and {} of its exports are removed. Clusters that are connected to a broker close its tunnels within 5 s.\nTo add it again, run `tombolo token create --cluster {cluster}` and `tombolo join`. For a Kubernetes cluster, run `tombolo leave --context … --evicted` first, to delete its old identity",
         reply.exports_removed

@@ -89,6 +89,11 @@ fn an_error_names_its_line() {
         ("clusters:\n  east: {cost: cheap}", 3, "not a cost"),
         ("clusters:\n  east: {labels: {a: 'b c'}}", 3, "'b c'"),
         ("clusters:\n  east: {joinHash: my-secret}", 3, "64 hexadecimal"),
+        (
+            "clusters:\n  east: {joinHash: e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855}",
+            3,
+            "an empty text",
+        ),
         (&same_hash, 4, "a has the same"),
         ("clusters:\n\u{a0} east: {}", 3, "no-break"),
         ("namespaces:\n  pay: {exporters: []}", 3, "at least one"),
@@ -122,6 +127,25 @@ fn an_error_names_its_line() {
     ] {
         assert!(read(text).expect_err(text).message.contains(part), "{text}");
     }
+}
+
+#[test]
+fn a_confinement_cannot_lose_its_label() {
+    let renamed = EXAMPLE.replace("{country: no", "{land: no");
+    let file = SettingsFile::parse(renamed.as_bytes()).expect("valid");
+
+    let fault = file
+        .check("prod", &read(EXAMPLE).expect("valid"))
+        .expect_err("refused");
+    assert!(
+        fault.line == 8 && fault.message.contains("the label country"),
+        "{fault:?}"
+    );
+    assert_eq!(
+        file.check("prod", &file.settings),
+        Ok(()),
+        "an earlier fault blocks no file"
+    );
 }
 
 #[test]

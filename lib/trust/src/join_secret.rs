@@ -42,6 +42,12 @@ impl JoinSecret {
         JoinHash(sha256(&[&self.0]))
     }
 
+    /// Whether `hash` is what `sha256sum` prints for an empty variable, with or without a line break.
+    #[must_use]
+    pub fn is_hash_of_nothing(hash: &JoinHash) -> bool {
+        [sha256(&[b""]), sha256(&[b"\n"])].contains(&hash.0)
+    }
+
     /// Send it only over a connection that checks the [`PinnedRoot`].
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {

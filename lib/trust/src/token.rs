@@ -116,6 +116,12 @@ impl TokenId {
         Self(std::array::from_fn(|at| hash.0[at]))
     }
 
+    /// The id under which the brokers remember that `cluster` has had `hash`.
+    #[must_use]
+    pub fn of_hash_for(cluster: &ClusterId, hash: &JoinHash) -> Self {
+        Self::of_hash(&JoinHash(sha256(&[&hash.0, cluster.as_str().as_bytes()])))
+    }
+
     /// The bytes of the id.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; ID_LEN] {

@@ -86,6 +86,22 @@ fn commands_move_to_a_file_that_changes_all_or_nothing() {
 
     let reader = clusterset.path("reader").display().to_string();
     run(&format!("operator create kim --read-only --out {reader}"));
+    refused(
+        &clusterset,
+        &[
+            "operator",
+            "create",
+            "of-broker-1",
+            "--out",
+            &format!("{reader}2"),
+        ],
+        "the operator of broker 1",
+    );
+    refused(
+        &clusterset,
+        &["operator", "revoke", "of-broker-1", "--unlisted"],
+        "broker remove --id 1",
+    );
     let good = file(&clusterset, "good.yaml", &changed);
     let preview = run(&format!("apply -f {good} --dry-run --identity {reader}"));
     assert!(
@@ -104,6 +120,12 @@ fn commands_move_to_a_file_that_changes_all_or_nothing() {
     assert_eq!(settings(&clusterset), printed);
 
     assert_eq!(apply(&changed)["changes"].as_array().map(Vec::len), Some(2));
+    assert_eq!(
+        apply("clusterset: demo\nclusters: {latest: {}}")["changes"][0]["old"],
+        "null"
+    );
+    assert!(run("evict latest --yes").contains("its settings are deleted"));
+
     for change in [
         "settings of a cluster changed",
         "reservation changed",
@@ -173,8 +195,9 @@ fn a_later_exporter_never_serves_a_cluster_without_a_grant() {
 #[ignore = "needs an earlier release; `make earlier-grants` runs it"]
 fn a_later_exporter_never_serves_a_caller_of_an_earlier_release() {
     let stage = Stage::start("{}");
+    let addresses = stage.addresses(GKE);
     let _earlier = stage.run_earlier_release(GKE);
-    for address in stage.addresses(GKE) {
+    for address in addresses {
         within(HANG_LIMIT, "GKE reaches the service", || http_get(address));
     }
 

@@ -133,14 +133,23 @@ impl Operator for OperatorService {
                 cluster: cluster.clone(),
             })
             .await?;
-        let exports_removed = match reply {
-            Reply::Removed { exports } => exports,
-            _ => 0,
+        let Reply::Removed {
+            exports: exports_removed,
+        } = reply
+        else {
+            tracing::info!(operator = %name, %cluster, "settings of a cluster deleted");
+            return Ok(Response::new(v1::EvictReply {
+                log_index,
+                exports_removed: 0,
+                has_deleted_settings: true,
+            }));
         };
+
         tracing::warn!(operator = %name, %cluster, exports_removed, "cluster evicted");
         Ok(Response::new(v1::EvictReply {
             log_index,
             exports_removed,
+            has_deleted_settings: false,
         }))
     }
 

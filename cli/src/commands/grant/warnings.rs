@@ -15,7 +15,7 @@ pub(super) fn unknown_clusters<'c>(
         .into_iter()
         .filter(|cluster| !records.members.contains_key(*cluster));
     unknown
-        .map(|cluster| format!("there is no cluster {cluster}; see `tombolo get clusters`"))
+        .map(|cluster| format!("there is no cluster {cluster} among the members; see `tombolo get clusters`"))
         .collect()
 }
 

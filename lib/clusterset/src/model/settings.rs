@@ -65,6 +65,17 @@ pub struct Change {
     pub new: Setting,
 }
 
+impl Change {
+    /// The value before, as YAML. It is `null` for a new cluster.
+    #[must_use]
+    pub fn old_value(&self) -> String {
+        match &self.old {
+            Setting::Cluster(_) => "null".to_owned(),
+            old => old.value(),
+        }
+    }
+}
+
 /// Settings in the order of the file. Each path has at most one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings(BTreeMap<Path, Setting>);
@@ -90,9 +101,16 @@ impl Settings {
     /// What these settings change in `current`. A setting that `current` lacks has its default.
     #[must_use]
     pub fn changes(&self, current: &Self) -> Vec<Change> {
+        // A command may have listed a cluster before its join.
+        let listed = BTreeSet::from_iter(current.iter().flat_map(Setting::listed_clusters));
+
         let change = |(path, new): (&Path, &Setting)| {
-            let old = current.0.get(path).cloned().unwrap_or_else(|| new.with_default());
-            (old != *new).then(|| Change {
+            let known = current.0.get(path);
+            let old = known.cloned().unwrap_or_else(|| new.with_default());
+            let is_new_cluster =
+                known.is_none() && matches!(new, Setting::Cluster(id) if !listed.contains(id));
+
+            (old != *new || is_new_cluster).then(|| Change {
                 old,
                 new: new.clone(),
             })
@@ -262,11 +280,23 @@ mod tests {
             Setting::Weight(id("east"), 200),
             Setting::Importers(key("pay/ledger"), None),
         ]);
-        let text =
-            |Change { old, new }: Change| format!("{}: {} to {}", new.path(), old.value(), new.value());
+        let text = |change: Change| {
+            format!(
+                "{}: {} to {}",
+                change.new.path(),
+                change.old_value(),
+                change.new.value()
+            )
+        };
 
         let changes = Vec::from_iter(file.changes(&current()).into_iter().map(text));
-        assert_eq!(changes, ["services.pay/ledger.importers: [\"007\", east] to all"]);
+        assert_eq!(
+            changes,
+            [
+                "clusters.west: null to {}",
+                "services.pay/ledger.importers: [\"007\", east] to all"
+            ]
+        );
         assert_eq!(Settings::default().changes(&current()), []);
         assert_eq!(current().omitted_by(&Settings::default()), current());
     }

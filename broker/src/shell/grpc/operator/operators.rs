@@ -16,6 +16,12 @@ impl OperatorService {
         request: v1::CreateOperatorRequest,
     ) -> Result<v1::IssueCertificateReply, Status> {
         let name = parse(&request.name)?;
+        if let Some(id) = name.broker() {
+            return Err(Status::invalid_argument(format!(
+                "{name} is the operator of broker {id}; choose another name"
+            )));
+        }
+
         let request = v1::IssueCertificateRequest {
             subject: format!("operator/{name}"),
             csr: request.csr,
@@ -56,6 +62,13 @@ impl OperatorService {
     }
 
     pub(super) async fn revoke(&self, by: OperatorName, name: &str) -> Result<v1::Committed, Status> {
+        // The brokers' chart needs this operator. Its disk also has the root key, so a revocation alone would protect nothing.
+        if let Some(id) = parse(name)?.broker() {
+            return Err(Status::invalid_argument(format!(
+                "{name} is the operator of broker {id}; `tombolo broker remove --id {id}` revokes it"
+            )));
+        }
+
         let command = Command::RevokeOperator {
             name: parse(name)?,
             by: by.clone(),

@@ -1,6 +1,5 @@
 //! Operator calls that read and apply the settings of the clusterset.
 
-use tombolo_clusterset::model::settings::Change;
 use tombolo_trust::OperatorName;
 use tombolo_wire::convert::{setting_messages, settings};
 use tombolo_wire::v1;
@@ -46,8 +45,9 @@ impl OperatorService {
         }
 
         let log_index = self.broker.commit(Command::Apply(plan.to_write)).await?.log_index;
-        for Change { old, new } in &plan.changes {
-            tracing::info!(operator = %by, setting = %new.path(), old = old.value(), new = new.value(), "setting changed");
+        for change in &plan.changes {
+            let (old, new) = (change.old_value(), &change.new);
+            tracing::info!(operator = %by, setting = %new.path(), old, new = new.value(), "setting changed");
         }
         tracing::info!(operator = %by, changes = plan.changes.len(), log_index, "settings applied");
 
