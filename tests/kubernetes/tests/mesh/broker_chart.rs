@@ -116,7 +116,7 @@ fn an_interrupted_job_makes_one_clusterset_and_no_secret_has_its_key() {
         for (step, freed_disk) in [
             ("Service tombolo-brokers/tombolo-broker-1", None),
             ("StatefulSet tombolo-brokers/tombolo-broker-1", Some(1)),
-            ("broker 1 is ready", None),
+            ("broker 3 has the address", None),
             ("has no disk yet", Some(2)),
             ("has no disk yet", Some(3)),
         ] {
