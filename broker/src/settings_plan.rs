@@ -64,7 +64,7 @@ impl SettingsPlan {
     }
 }
 
-/// Names the hashes that admit nobody although their cluster is no member, and the new ones that can replace a member.
+/// Warns of each join hash that no longer works, and of each new hash that lets another cluster replace a member.
 fn hash_warnings(before: &State, after: &State, wanted: &Settings) -> Vec<String> {
     let warning = |setting: &Setting| {
         let Setting::JoinHash(cluster, Some(hash)) = setting else {
@@ -89,7 +89,7 @@ fn hash_warnings(before: &State, after: &State, wanted: &Settings) -> Vec<String
     wanted.iter().filter_map(warning).collect()
 }
 
-/// Names the new restrictions of services that nobody exports. A misspelt name leaves the real service open.
+/// Warns if a newly restricted service has no export. Its name may be misspelt, which leaves the real service open.
 fn unexported_services(state: &State, changes: &[Change]) -> Option<String> {
     let unexported = changes
         .iter()

@@ -97,7 +97,7 @@ impl OwnIdentity {
     }
 
     /// Keeps an operator's identity on this broker's disk, so that the installer needs no stored credential. The disk already has
-    /// the root key. It follows the root at once, because nobody else renews it.
+    /// the root key. Only this broker renews the certificate, so it does that as soon as the root changes.
     async fn write_own_operator(&self) -> TaskResult {
         let Some(trust) = self.group.replica().read(|state| state.trust.clone()) else {
             return Ok(());

@@ -72,7 +72,7 @@ pub(super) struct ServiceEntry {
 pub(super) enum Clusters {
     List(Vec<Text>),
     Word(String),
-    /// The key has no value, as after its last item was deleted. That could mean nobody, or no change.
+    /// The key has no value, such as `importers:`. That is refused, because it could mean an empty list or no change.
     Missing,
 }
 

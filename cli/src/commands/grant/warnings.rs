@@ -31,7 +31,7 @@ pub(super) fn unknown_export(
         .then(|| format!("{exporter} does not export {service}; see `tombolo get exports`"))
 }
 
-/// Warnings about a grant for all exporters of `service`: nobody exports it, or an export is still closed to some of the `importers`.
+/// Checks a grant for all exporters. Warns if `service` has no export, or if another rule still blocks one of the `importers`.
 pub(super) fn narrower_exports(
     records: &BrokerRecords,
     service: &ServiceKey,

@@ -14,7 +14,7 @@ const PRIORITY_CLASS: &str = "priorityClassName";
 /// The mapping that is replaced as a whole.
 const RESOURCES: &str = "resources";
 
-/// The options that every group has, or that cannot change. Nobody expects their omission to remove them.
+/// The options that every group has, or that cannot change. [`ValuesFile::kept`] does not report them.
 const PERMANENT: [&str; 6] = [
     "clusterset",
     "brokers",

@@ -46,7 +46,8 @@ impl OperatorService {
 
         let log_index = self.broker.commit(Command::Apply(plan.to_write)).await?.log_index;
         for change in &plan.changes {
-            let (old, new) = (change.old_value(), &change.new);
+            let old = change.old_value();
+            let new = &change.new;
             tracing::info!(operator = %by, setting = %new.path(), old, new = new.value(), "setting changed");
         }
         tracing::info!(operator = %by, changes = plan.changes.len(), log_index, "settings applied");
