@@ -108,7 +108,7 @@ pub enum Way {
     NewConnections,
     /// Through a gateway, with a pool.
     KeptConnections,
-    /// Through a gateway, with a gRPC channel. It keeps its connection when it cancels a call.
+    /// Through a gateway, with one gRPC channel for all calls. It keeps its connection when it cancels a call.
     Channel,
     /// A pool on a port that is not declared as HTTP. Slow calls imitate queries, and long polls imitate one-way messages.
     Database,

@@ -65,7 +65,7 @@ struct Simulation<'s> {
 #[derive(Default)]
 struct Clients {
     waiting: usize,
-    /// Each with the pods to which the gateway has connections for it.
+    /// Each with the pods to which the gateway has connections for it. A channel is the only one, and is never busy.
     idle_connections: Vec<Vec<Pod>>,
 }
 
@@ -196,6 +196,9 @@ impl<'s> Simulation<'s> {
                 None => connection.push(pod),
             }
         }
+        if scenario.clients.way == Way::Channel {
+            self.clients[call.caller].idle_connections = vec![std::mem::take(&mut connection)];
+        }
 
         let last = self.send(self.made.len(), call, proxy, (pod, passage), call.at);
         self.made.push(MadeCall {
@@ -242,7 +245,7 @@ impl<'s> Simulation<'s> {
         (refused.expect("a pod is ready"), Passage::Refused)
     }
 
-    /// The pod of a call without a proxy.
+    /// The pod of a call without a proxy. A channel has one pod in each cluster, as with kube-proxy.
     fn draw_pod(&mut self, call: &Call, time: f64) -> Pod {
         let mut cluster = match self.placement {
             Placement::Fixed(shares) if call.origin == HOME && self.scenario.is_failing(time) => {
@@ -253,9 +256,12 @@ impl<'s> Simulation<'s> {
         // Only home can be without pods.
         cluster += usize::from(self.scenario.ready_pods(cluster, time).0 == 0);
 
-        let number = self
-            .rng
-            .random_range(0..self.scenario.ready_pods(cluster, time).0);
+        let ready = self.scenario.ready_pods(cluster, time).0;
+        let number = if self.scenario.clients.way == Way::Channel {
+            call.caller % ready
+        } else {
+            self.rng.random_range(0..ready)
+        };
         Pod { cluster, number }
     }
 
@@ -374,9 +380,7 @@ impl<'s> Simulation<'s> {
         // A client of HTTP/1 can leave only by closing its connection.
         let mut connection = std::mem::take(&mut self.made[index].connection);
         connection.retain(|pod| pod.number < self.scenario.ready_pods(pod.cluster, time).0);
-        if !connection.is_empty()
-            && (result.end != CallEnd::Abandoned || self.scenario.clients.way == Way::Channel)
-        {
+        if !connection.is_empty() && result.end != CallEnd::Abandoned {
             clients.idle_connections.push(connection);
         }
     }

@@ -23,6 +23,8 @@ use crate::scenario::{Policy, RETRIES, Scenario, Way};
 pub(super) struct Proxy {
     /// Otherwise it passes bytes, and sees no results.
     reads_requests: bool,
+    /// Whether all its calls come from one gRPC channel.
+    has_one_client: bool,
     /// The version of the view that `tiers` were made from. None after an ejection has changed.
     version: Option<u32>,
     tiers: Vec<Tier<Arc<Endpoint>>>,
@@ -86,6 +88,7 @@ impl Proxy {
 
         Self {
             reads_requests: scenario.clients.way != Way::Database,
+            has_one_client: scenario.clients.way == Way::Channel,
             version: None,
             tiers: Vec::new(),
             may_move: false,
@@ -111,6 +114,7 @@ impl Proxy {
         self.follow(view, now);
 
         let endpoint = |pod: &Pod| Arc::clone(&self.endpoints[pod.cluster][pod.number]);
+        let own_requests = |pod: &Pod| u32::from(self.has_one_client) * self.load(*pod).pending();
         let call = Call {
             purpose: match tried.len() {
                 0 => Purpose::First,
@@ -118,7 +122,7 @@ impl Proxy {
                 _ => Purpose::Retry,
             },
             tried: &Vec::from_iter(tried.iter().map(endpoint)),
-            kept: &Vec::from_iter(kept.iter().map(|pod| (endpoint(pod), 0))),
+            kept: &Vec::from_iter(kept.iter().map(|pod| (endpoint(pod), own_requests(pod)))),
             refused: &refusals.clusters,
             moved_from: refusals.moved_from.as_ref(),
             ..Call::default()
