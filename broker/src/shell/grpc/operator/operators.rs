@@ -63,14 +63,17 @@ impl OperatorService {
 
     pub(super) async fn revoke(&self, by: OperatorName, name: &str) -> Result<v1::Committed, Status> {
         // The brokers' chart needs this operator. Its disk also has the root key, so a revocation alone would protect nothing.
-        if let Some(id) = parse(name)?.broker() {
+        // A release before 0.7 may have given its name to a person.
+        let revoked = parse(name)?;
+        let is_listed = self.broker.read(|state| state.operators.contains_key(&revoked));
+        if let Some(id) = revoked.broker().filter(|_| !is_listed) {
             return Err(Status::invalid_argument(format!(
                 "{name} is the operator of broker {id}; `tombolo broker remove --id {id}` revokes it"
             )));
         }
 
         let command = Command::RevokeOperator {
-            name: parse(name)?,
+            name: revoked,
             by: by.clone(),
         };
         let committed = self.broker.commit(command).await?;
