@@ -5,7 +5,7 @@
 //!
 //! A server with a full accept queue is silent, but it will answer. So a flow that must not be split among clusters leaves a
 //! cluster only if all its attempts there have failed, or if the link to it is lost. The same holds before a flow enters a
-//! drained cluster, and before a flow with affinity leaves its endpoint.
+//! drained cluster or one with a later priority, and before a flow with affinity leaves its endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

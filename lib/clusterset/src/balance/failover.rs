@@ -6,7 +6,8 @@
 //! 1. A call goes to its planned cluster if it fits into the window there, else to the best other one, else it stays.
 //! 2. A planned cluster has no window until its success rate is clearly below another's. Then failures shrink its window, and
 //!    answers open it again. A standby has no window, because [it limits its calls itself](super::receiver).
-//! 3. While a planned cluster fails calls or has a window, up to 3 % of its calls probe a random pod of any cluster.
+//! 3. While a planned cluster fails calls or has a window, up to 3 % of its calls probe a random pod of any cluster. Probes
+//!    reach no later priority than moved calls would.
 //! 4. A cluster is *dead* from ten failures in a row until its next answer. Only probes move to it. If it is planned and worse, it
 //!    gets one probe at a time, and each failure pauses the probes.
 //!
@@ -255,7 +256,11 @@ impl Failover {
 
     /// None if the pod is in the cluster `planned`. If that is dead, it gets at most half of the probes, so a small standby is found soon.
     fn of_random_pod<'f>(&'f self, planned: &'f Cluster, rng: &mut impl Rng) -> Option<&'f Cluster> {
-        let other_pods: usize = self.others(planned).map(|other| other.place.pods).sum();
+        let last = self.alternatives(planned).map(|one| one.place.priority).min();
+        let is_probed = |other: &&Cluster| last.is_none_or(|last| other.place.priority <= last);
+        let probed = || self.others(planned).filter(is_probed);
+
+        let other_pods: usize = probed().map(|other| other.place.pods).sum();
         let own_pods = if planned.is_dead() {
             planned.place.pods.min(other_pods)
         } else {
@@ -264,7 +269,7 @@ impl Failover {
         let pod = rng.random_range(0..(other_pods + own_pods).max(1));
 
         let mut passed = 0;
-        self.others(planned).find(|other| {
+        probed().find(|other| {
             passed += other.place.pods;
             pod < passed
         })

@@ -6,6 +6,7 @@ use crate::balance::select::{Located, Rank, Signals, Tier, nearest_first};
 use crate::model::locality::Locality;
 use crate::model::name::ClusterId;
 use crate::model::policy::{adaptive_choice, is_local_first};
+use crate::model::priority::Priority;
 use crate::model::snapshot::{Import, Snapshot};
 use crate::model::steering::ALL_PERCENT;
 
@@ -16,6 +17,8 @@ pub struct Place {
     pub cluster: ClusterId,
     /// Its endpoints that are ready and not ejected. It has at least one.
     pub pods: usize,
+    /// The priority of its export.
+    pub priority: Priority,
     /// Whether the plan gives it calls. Otherwise it is a standby.
     pub is_planned: bool,
     /// Whether calls that were planned for another cluster may move here.
@@ -39,6 +42,7 @@ pub fn places<C: Located>(
         let mut place = Place {
             cluster: cluster.clone(),
             pods: 0,
+            priority: imported.priority,
             is_planned: false,
             // The judge of a drain must see how the other clusters serve the calls that it moves. Its baseline must see
             // the calls where they are.

@@ -210,7 +210,8 @@ impl Upstream {
     /// Holds back the attempts of `route` that must not start while an earlier one is only slow.
     ///
     /// A race between clusters would split the writes of a database. It would also send a call that has failed over back to a
-    /// cluster that accepts connections, but fails calls. And under load, any race would break affinity, or reach a drained cluster.
+    /// cluster that accepts connections, but fails calls. And under load, any race would break affinity, reach a drained cluster, or
+    /// take a call from a primary.
     fn hold_back(&self, route: &Route, dispatch: &mut Dispatch) {
         let snapshot = self.process.snapshots.current();
         let id = route.callee.service();
@@ -225,7 +226,10 @@ impl Upstream {
             .is_some_and(|port| port.has_affinity(route.subset.as_deref()));
         let may_enter = |other| {
             let (id, service) = id.zip(service)?;
-            let is_drained = service.clusters.get(other)?.steering.is_drained();
+            let entered = service.clusters.get(other)?;
+            let first = service.clusters.get(cluster(0));
+            let is_later = first.is_some_and(|first| first.priority < entered.priority);
+            let is_avoided = is_later || entered.steering.is_drained();
             let has_failed_over = port.as_ref().is_some_and(|port| port.all.is_standby(cluster(0)));
             let may_race = races_clusters(
                 &service.spec,
@@ -233,7 +237,7 @@ impl Upstream {
                 route.version.is_some(),
             );
 
-            Some(may_race && !is_drained && !has_failed_over && !route.stays_in_cluster)
+            Some(may_race && !is_avoided && !has_failed_over && !route.stays_in_cluster)
         };
 
         for at in 1..route.attempts.len() {

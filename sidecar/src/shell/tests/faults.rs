@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::policy::{ADAPTIVE_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED};
+use tombolo_clusterset::model::snapshot::Import;
 use tombolo_daemon::seam::net::{FaultyNetwork, Stream};
 
 use super::log;
@@ -43,20 +44,21 @@ async fn with_silent_endpoints(world: &World) -> (Site, Remote) {
     (site, gke)
 }
 
+/// Lets the connections to `shop/checkout` move, and returns its import.
+fn make_adaptive(site: &mut Site) -> &mut Import {
+    let import = site.snapshot.imports.get_mut(&fixtures::key("shop/checkout"));
+    let import = Arc::make_mut(import.unwrap());
+
+    let annotations = &mut import.spec.annotations;
+    annotations.insert(ADAPTIVE_ANNOTATION.to_owned(), "true".to_owned());
+    import
+}
+
 #[tokio::test]
 async fn silent_endpoints_do_not_delay_the_failover_of_an_adaptive_port() {
     let world = World::new();
     let (mut site, _gke) = with_silent_endpoints(&world).await;
-    let import = Arc::make_mut(
-        site.snapshot
-            .imports
-            .get_mut(&fixtures::key("shop/checkout"))
-            .unwrap(),
-    );
-    import
-        .spec
-        .annotations
-        .insert(ADAPTIVE_ANNOTATION.to_owned(), "true".to_owned());
+    make_adaptive(&mut site);
     site.publish().await;
 
     assert_eq!(reached(site.listener(1)).await.as_deref(), Some("gke"));
@@ -68,7 +70,24 @@ async fn silent_endpoints_do_not_delay_the_failover_of_an_adaptive_port() {
 #[tokio::test]
 async fn a_connection_to_a_database_waits_for_silent_endpoints_while_they_are_ready() {
     let world = World::new();
+    let (site, _gke) = with_silent_endpoints(&world).await;
+
+    check_that_a_connection_waits_for_ready_endpoints(site).await;
+}
+
+#[tokio::test]
+async fn a_slow_primary_loses_no_connection_to_a_later_priority() {
+    let world = World::new();
     let (mut site, _gke) = with_silent_endpoints(&world).await;
+    let standby = make_adaptive(&mut site)
+        .clusters
+        .get_mut(&fixtures::cluster("gke"));
+    standby.unwrap().priority = "1".parse().unwrap();
+
+    check_that_a_connection_waits_for_ready_endpoints(site).await;
+}
+
+async fn check_that_a_connection_waits_for_ready_endpoints(mut site: Site) {
     site.publish().await;
 
     let mut answer = pin!(reached(site.listener(1)));

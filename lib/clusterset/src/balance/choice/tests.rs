@@ -9,6 +9,7 @@ use super::*;
 use crate::balance::places::Place;
 use crate::fixtures::id;
 use crate::model::call_result::{CallEnd, CallResult};
+use crate::model::priority::Priority;
 
 #[derive(Debug)]
 struct Pod {
@@ -67,6 +68,7 @@ fn equal(group: Option<u16>) -> Tiers {
 /// The pods that a hundred such calls get.
 fn chosen(tiers: &Tiers, call: &Call<'_, Pod>) -> Vec<String> {
     let place = |tier: &Tier<Arc<Pod>>| Place {
+        priority: Priority::FIRST,
         cluster: tier.candidates[0].cluster.clone(),
         pods: tier.candidates.len(),
         is_planned: tier.share > 0,

@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use super::*;
 use crate::fixtures::id;
 use crate::model::call_result::CallEnd::{Abandoned, Broken, TimedOut};
+use crate::model::priority::Priority;
 
 const NAMES: [&str; 3] = ["east", "west", "north"];
 const OK: CallEnd = CallEnd::SUCCESS;
@@ -21,6 +22,7 @@ fn places() -> Vec<Place> {
     let place = |name| Place {
         cluster: id(name),
         pods: 4,
+        priority: Priority::FIRST,
         is_planned: name == NAMES[0],
         takes_moved_calls: true,
     };
@@ -96,6 +98,23 @@ fn calls_go_to_the_nearest_cluster_that_serves_them_and_return() {
         caller.call([OK; 3]);
         assert_eq!(caller.call([OK; 3]), [100, 0, 0], "{ends:?}");
     }
+}
+
+#[test]
+fn a_later_priority_gets_no_call_while_an_earlier_standby_serves() {
+    let mut places = places();
+    for (place, number) in places.iter_mut().zip(0..) {
+        place.priority = Priority::try_from(number).unwrap();
+    }
+    let mut caller = Caller::new(places);
+
+    for _ in 0..2_000 {
+        assert_eq!(caller.call_with(1, |_| [Broken, OK, OK])[2], 0);
+    }
+
+    assert!(caller.call([Broken, Broken, OK])[2] >= 90);
+    caller.call([Broken, OK, OK]);
+    assert!(caller.call([Broken, OK, OK])[1] >= 90);
 }
 
 #[test]
