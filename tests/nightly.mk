@@ -38,7 +38,7 @@ NETWORK_SEED_PARTS := $(addprefix network-seeds-,0 20 40 60 80)
 GROUPS := dependencies search failover standby links control-plane mesh node-mode ingress installation releases
 GROUP.dependencies := licences vet-large macos bench-smoke
 GROUP.search := sweep properties search
-GROUP.failover := timing stories verdicts-seeds-0 verdicts-seeds-100 goodput-seeds real-verdicts kept-connections drains existing-application spot-nodes shared-network
+GROUP.failover := timing scheduled-drills stories verdicts-seeds-0 verdicts-seeds-100 goodput-seeds real-verdicts kept-connections drains existing-application spot-nodes shared-network
 GROUP.standby := standby-drain standby-gitops standby-loss standby-price databases
 GROUP.links := $(NETWORK_SEED_PARTS) crowd capacity liveness soak gateways old-kernel
 GROUP.control-plane := discovery-seeds-0 discovery-seeds-50 authorities kubernetes conformance flat scale cilium outage recovery production
@@ -225,7 +225,7 @@ $(OAUTH2_PROXY):
 	$(call conda,oauth2-proxy,$(OAUTH2_PROXY_VERSION))
 
 # These parts only run their tests, with the release program in real clusters. They need root.
-IN_CLUSTERS := walkthrough gitops existing-application gateways mesh-conformance edge-conformance edge edge-scale applications node-mode node-mode-failures \
+IN_CLUSTERS := walkthrough gitops scheduled-drills existing-application gateways mesh-conformance edge-conformance edge edge-scale applications node-mode node-mode-failures \
     node-mode-clusters node-mode-installation node-mode-servers node-mode-conformance node-agent outage drains spot-nodes \
     real-verdicts kept-connections policies balancers own-dns recovery production rollouts shared-network standby-drain standby-gitops standby-loss standby-price
 
@@ -235,6 +235,7 @@ $(IN_CLUSTERS): programs release
 
 walkthrough: ## The commands of the manual's first five tasks, as they are written, in real clusters
 gitops: ## The page on GitOps: Helm makes a clusterset, and a reconciler rebuilds a member
+scheduled-drills: ## CronJobs of the brokers' chart prove the sample application, and stop at a broken standby
 existing-application: ## The page on existing applications, without and with the mesh: each service fails; drills and drains agree
 gateways: ## Real clusters with equal address ranges, and brokers in a cluster: founded, upgraded, replaced
 mesh-conformance: ## Gateway API's own suite for service meshes alone, over IPv4 and over IPv6

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tombolo_clusterset::model::settings::Settings;
 use tombolo_clusterset::model::steering::{ClusterLabels, Cost};
 use tombolo_clusterset::operations::drain::Schedule;
+use tombolo_clusterset::operations::drill::history::{DrillRecord, RecordedResult, Starter};
 use tombolo_clusterset::operations::evidence::StepTally;
 use tombolo_clusterset::{ClusterId, Drill, DrillId, Export, Label, Locality, Namespace, ServiceKey};
 use tombolo_daemon::address::DnsName;
@@ -253,7 +254,16 @@ pub enum Command {
     StartDrill {
         drill: Box<Drill>,
         force: bool,
+        /// None: the drill gets no record.
+        starter: Option<Starter>,
     },
+    /// Adds the result to the record of a drill.
+    JudgeDrill {
+        id: DrillId,
+        result: RecordedResult,
+    },
+    /// Records a scheduled drill that did not begin. The replicated clock replaces its time.
+    SkipDrill(Box<DrillRecord>),
     StopDrill {
         id: DrillId,
     },
@@ -317,6 +327,7 @@ impl Command {
                 | Self::Leave { .. }
                 | Self::Rotate { .. }
                 | Self::RevokeToken { .. }
+                | Self::SkipDrill(_)
                 | Self::StartDrain { .. }
                 | Self::StartDrill { .. }
         )

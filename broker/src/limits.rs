@@ -48,6 +48,10 @@ pub const GATEWAYS_MAX: usize = tombolo_clusterset::model::snapshot::GATEWAYS_MA
 pub const BROKERS_MAX: usize = 7;
 /// Finished drills that are kept with their reports. All of them are part of every snapshot.
 pub const DRILLS_KEPT: usize = 4;
+/// Records of drills: more than a year with ten drills a day. Each has at most 1,300 bytes, so all fit into one message.
+pub const DRILL_RECORDS_KEPT: usize = 5_000;
+/// A record keeps so many bytes of the path that its drill has called.
+pub const DRILL_RECORD_PATH_MAX: usize = 200;
 /// Largest encoded drill report, bytes: 20,000 samples of at most 101 bytes each, the most that a gateway sends in
 /// one drill.
 pub const DRILL_REPORT_MAX_BYTES: usize = 2 * 1024 * 1024;

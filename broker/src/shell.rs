@@ -5,6 +5,7 @@ pub mod boot;
 mod bundles;
 pub mod config;
 pub mod connect;
+mod drill_metrics;
 pub mod grpc;
 pub mod leader_tasks;
 pub mod metrics;

@@ -10,6 +10,7 @@ mod compat;
 mod declared;
 mod drains;
 mod drill_guard;
+mod drill_history;
 mod drills;
 mod exports;
 mod external;
@@ -228,7 +229,16 @@ impl Entry<'_> {
             Command::RevokeOperator { name, by } => self.revoke_operator(name, by),
             Command::External(change) => self.change_external_trust(change),
             Command::Rotate { step, force } => self.rotate(step, force),
-            Command::StartDrill { drill, force } => self.start_drill(*drill, force),
+            Command::StartDrill {
+                drill,
+                force,
+                starter,
+            } => self.start_drill(*drill, force, starter),
+            Command::JudgeDrill { id, result } => self.judge_drill(id, result),
+            Command::SkipDrill(record) => {
+                self.record_drill(*record);
+                Ok(Reply::Done)
+            }
             Command::StopDrill { id } => self.stop_drill(id),
             Command::ReportDrill {
                 cluster,

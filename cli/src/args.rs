@@ -25,12 +25,12 @@ use crate::policies::request::Caller;
 use duration::parse_duration;
 
 pub(crate) use broker::{Broker, BrokerCommand};
-pub(crate) use drill::{Drill, DrillKind, DrillRun, HttpFaultOptions};
+pub(crate) use drill::{Drill, DrillHistory, DrillKind, DrillRun, HttpFaultOptions};
 pub(crate) use explain::{Explain, ExplainCommand, ExplainRequest};
 pub(crate) use get::{Get, GetCommand, NetworkPolicy, ResourceKind, Viewpoint};
 pub(crate) use grant::Grant;
 pub(crate) use kubernetes::{
-    BugReport, Capture, ExplainPod, Install, InstallBroker, InstallFlags, InstallPart, Meshed, Probe,
+    BugReport, Capture, ExplainPod, Install, InstallBroker, InstallFlags, InstallPart, Kube, Meshed, Probe,
     Upgrade, VerifyPod,
 };
 pub(crate) use membership::{Join, JoinKube, Leave, Token};
@@ -53,7 +53,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Refuses what the parser cannot: an output format that the command does not have.
+    /// Refuses what the parser cannot: an output format that the command does not have, and a drill without a target.
     pub(crate) fn checked(self) -> Result<Self, clap::Error> {
         let has_yaml =
             matches!(&self.command, Command::Get(get) if matches!(get.command, Some(GetCommand::Settings)));
@@ -61,6 +61,13 @@ impl Args {
         if self.target.output == Format::Yaml && !has_yaml {
             let message = "only `tombolo get settings` prints YAML; use --output table or json\n";
             return Err(clap::Error::raw(clap::error::ErrorKind::InvalidValue, message));
+        }
+        if matches!(&self.command, Command::Drill(Drill::Run(run)) if run.lacks_target()) {
+            let message = "this kind of drill needs --target, or --scheduled\n";
+            return Err(clap::Error::raw(
+                clap::error::ErrorKind::MissingRequiredArgument,
+                message,
+            ));
         }
         Ok(self)
     }

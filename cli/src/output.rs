@@ -218,6 +218,16 @@ pub(crate) fn relative_time(unix_ms: u64) -> String {
     }
 }
 
+/// A time in UTC, to the minute: `2027-03-02 09:00 UTC`.
+pub(crate) fn format_time(unix_ms: u64) -> String {
+    let time = i64::try_from(unix_ms)
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    time.unwrap_or(jiff::Timestamp::MAX)
+        .strftime("%Y-%m-%d %H:%M UTC")
+        .to_string()
+}
+
 /// A duration that a user has chosen, without rounding.
 pub(crate) fn format_exact(duration: std::time::Duration) -> String {
     match duration.as_millis() {

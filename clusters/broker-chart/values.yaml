@@ -1,4 +1,4 @@
-# The options of the brokers. `tombolo install broker --values` reads the same keys, except `settings`.
+# The options of the brokers. `tombolo install broker --values` reads the same keys, except `settings` and `drills`.
 #
 # An omitted option keeps the value of the last run. An empty one ("", [] or {}) is removed, and so is an entry of a mapping whose
 # value is "". So a lost line cannot make an internal load balancer public. That is why the defaults below are comments.
@@ -13,6 +13,14 @@ trustDomain: ""
 # The file of `tombolo apply`, without `clusterset`.
 settings: {}
 
+# Each entry is a CronJob that runs `tombolo drill run --scheduled` with its `args`. An omitted entry is deleted.
+drills: {}
+#  checkout:
+#    schedule: "0 10 * * 1-4"
+#    timeZone: Europe/Berlin
+#    suspend: false
+#    args: [--kind=service-down, --service=shop/checkout, --http-get=/]
+
 # 1, 3 or 5. To shrink the group, run `tombolo broker remove` first.
 # brokers: 3
 # Who may connect, CIDRs; empty: everyone (mutual TLS decides). Include the pods of this cluster, because the Job dials the brokers too.
@@ -26,7 +34,7 @@ settings: {}
 # lan, or wan for slower disks and longer round trips.
 # profile: lan
 
-# These also apply to the pod of the Job, which keeps no omitted option.
+# These also apply to the pods of the Job and of drills, which keep no omitted option.
 # pullSecrets: []
 # pullPolicy: IfNotPresent
 # resources: { cpu: 100m, memory: 128Mi, cpuLimit: "", memoryLimit: "" }

@@ -108,7 +108,7 @@ impl Broker {
     }
 
     /// Wall clock, milliseconds since the Unix epoch.
-    fn unix_ms(&self) -> u64 {
+    pub(super) fn unix_ms(&self) -> u64 {
         unix_ms(self.seams.clock.wall())
     }
 
@@ -125,7 +125,7 @@ impl Broker {
         }
     }
 
-    fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+    pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.group.replica().read(read)
     }
 

@@ -21,6 +21,7 @@ use super::authority::Authority;
 use super::boot::{self, BootError, BootState};
 use super::config::{Config, Timing};
 use super::connect::Peers;
+use super::drill_metrics::DrillMetrics;
 use super::grpc::{
     Broker, DrainService, MembershipService, OperatorService, PeerService, SyncService, certified,
 };
@@ -177,6 +178,9 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         shutdown.clone(),
         metrics.clone(),
     ));
+
+    let drills = DrillMetrics(Arc::clone(&broker));
+    startup.registry().register_collector(Box::new(drills));
 
     let mut tasks = startup.supervise(admin, shutdown.clone(), &seams, state_page(Arc::clone(&group)));
     let h2: &[&[u8]] = &[b"h2"];

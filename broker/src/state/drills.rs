@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tombolo_clusterset::operations::drill::history::{DrillRecord, Starter};
 use tombolo_clusterset::operations::drill::{Callers, DRILL_MAX, Services};
 use tombolo_clusterset::{ClusterId, Drill, DrillId};
 
@@ -38,13 +39,15 @@ pub struct FinishedDrill {
     pub report: Option<Bytes>,
 }
 
-/// The running drill and the last finished ones, oldest first.
+/// The running drill, the last finished ones, and the records of many more. The oldest comes first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Drills {
     /// At most one.
     pub running: Option<RunningDrill>,
     /// At most [`DRILLS_KEPT`].
     pub finished: VecDeque<FinishedDrill>,
+    /// At most [`crate::limits::DRILL_RECORDS_KEPT`].
+    pub history: Vec<DrillRecord>,
 }
 
 impl Drills {
@@ -61,7 +64,7 @@ impl Drills {
 }
 
 impl Entry<'_> {
-    pub(super) fn start_drill(&mut self, mut drill: Drill, force: bool) -> Verdict {
+    pub(super) fn start_drill(&mut self, mut drill: Drill, force: bool, starter: Option<Starter>) -> Verdict {
         if let Some(running) = &self.state.drills.running {
             return Err(Refusal::DrillRunning {
                 running: running.drill.id,
@@ -90,6 +93,15 @@ impl Entry<'_> {
 
         let id = DrillId(self.index);
         drill.id = id;
+        if let Some(starter) = starter {
+            self.record_drill(DrillRecord {
+                drill: drill.clone(),
+                unix_ms: 0,
+                starter,
+                result: None,
+            });
+        }
+
         let expires_ms = self.state.clock_ms.saturating_add(millis(drill.total()));
         self.state.drills.running = Some(RunningDrill { drill, expires_ms });
         self.changed.insert(EntryKey::Drill(id));

@@ -286,6 +286,16 @@ pub enum Refusal {
     DrillKillsNothing(&'static str),
     #[error("there is no drill {0}; the last {most} are remembered", most = limits::DRILLS_KEPT)]
     DrillUnknown(u64),
+    #[error(
+        "drill {0} has no record, because a broker was older than 0.7 when it began, or because of a restore"
+    )]
+    DrillUnrecorded(u64),
+    #[error("drill {0} has another verdict already")]
+    DrillJudged(u64),
+    #[error(
+        "records of drills need brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
+    )]
+    DrillRecordsNeedUpgrade,
     #[error("drill {drill} is reported by cluster {from}, not by {asked}")]
     DrillForeignReport {
         drill: u64,
@@ -330,7 +340,10 @@ impl Refusal {
             | Self::OperatorRevoked(_)
             | Self::NotAMember(_)
             | Self::DrillForeignReport { .. } => Class::Denied,
-            Self::BrokerUnknown(_) | Self::DrillUnknown(_) | Self::JoinHashUnknown(_) => Class::NotFound,
+            Self::BrokerUnknown(_)
+            | Self::DrillUnknown(_)
+            | Self::DrillUnrecorded(_)
+            | Self::JoinHashUnknown(_) => Class::NotFound,
             Self::ClustersetExists
             | Self::TokenExists(_)
             | Self::DuplicateCluster(_)
@@ -355,6 +368,8 @@ impl Refusal {
             | Self::DrillRunning { .. }
             | Self::DrillNotExported { .. }
             | Self::DrillNeedsUpgrade
+            | Self::DrillRecordsNeedUpgrade
+            | Self::DrillJudged(_)
             | Self::OperatorsNeedUpgrade
             | Self::DrillWithoutExport(_)
             | Self::DrillStrandsCallers { .. }

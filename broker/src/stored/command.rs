@@ -204,10 +204,20 @@ fn store(command: &Command) -> stored::Command {
                 force: *force,
             })
         }
-        Command::StartDrill { drill, force } => Body::StartDrill(stored::StartDrill {
+        Command::StartDrill {
+            drill,
+            force,
+            starter,
+        } => Body::StartDrill(stored::StartDrill {
             drill: Some(drill.as_ref().into()),
             force: *force,
+            starter: starter.as_ref().map(Into::into),
         }),
+        Command::JudgeDrill { id, result } => Body::JudgeDrill(stored::JudgeDrill {
+            drill: id.0,
+            result: Some(result.into()),
+        }),
+        Command::SkipDrill(record) => Body::SkipDrill(record.as_ref().into()),
         Command::StopDrill { id } => Body::StopDrill(id.0),
         Command::ReportDrill {
             cluster,
@@ -393,8 +403,14 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 Command::StartDrill {
                     drill: Box::new(drill),
                     force: start.force,
+                    starter: start.starter.as_ref().map(Into::into),
                 }
             }
+            Body::JudgeDrill(judge) => Command::JudgeDrill {
+                id: DrillId(judge.drill),
+                result: required("result", judge.result.as_ref())?.try_into()?,
+            },
+            Body::SkipDrill(record) => Command::SkipDrill(Box::new((&record).try_into()?)),
             Body::StopDrill(id) => Command::StopDrill { id: DrillId(id) },
             Body::ReportDrill(report) => Command::ReportDrill {
                 cluster: cluster_id(&report.cluster)?,

@@ -13,7 +13,7 @@
 //! | 9 | drains that judge the moved calls of each caller, and their latency |
 //! | 10 | `Export::capacity`, `Description::ingresses`, and drains that wait for pods |
 //! | 11 | drains that wait for public calls; `Capacity::deployer` |
-//! | 12 | drains that roll back when public calls reach no cluster; `Export::priority`; `Apply`, with declared clusters, join hashes and grants for all exporters |
+//! | 12 | drains that roll back when public calls reach no cluster; `Export::priority`; `Apply`, with declared clusters, join hashes and grants for all exporters; records of drills |
 //!
 //! A writer uses the lowest version that can hold the data, so that older brokers can read as much as possible. They
 //! reject the rest. The leader never writes a format that a broker of its group cannot read.
@@ -80,6 +80,9 @@ const PRIORITIES: u32 = 12;
 /// Adds settings from a file.
 const SETTINGS: u32 = 12;
 
+/// Adds the records of drills.
+const DRILL_RECORDS: u32 = 12;
+
 /// The newest format that this build reads and writes.
 pub const FORMAT: u32 = LOST_PUBLIC_CALLS;
 
@@ -120,6 +123,7 @@ fn of_command(command: &Command) -> u32 {
         Command::Upsert { export, .. } => of_export(export),
         Command::OpenPublish { description, .. } => of_gateways(&description.network_gateways),
         Command::Join(join) => of_gateways(&join.description.network_gateways),
+        command if records_drill(command) => DRILL_RECORDS,
         Command::StartDrill { drill, .. } => of_drill(drill),
         Command::AddOperator { .. } | Command::RevokeOperator { .. } => OPERATORS,
         Command::StartDrain { schedule, .. } => of_rules(schedule.rules),
@@ -134,6 +138,13 @@ fn of_command(command: &Command) -> u32 {
         Command::SetBrokerAddress { .. } => BROKER_NAMES,
         _ => FIRST,
     }
+}
+
+fn records_drill(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::StartDrill { starter: Some(_), .. } | Command::JudgeDrill { .. } | Command::SkipDrill(_)
+    )
 }
 
 fn of_rules(rules: Rules) -> u32 {
@@ -217,6 +228,7 @@ pub fn format_of_state(state: &State) -> u32 {
         .chain(drains)
         .chain((!state.brokers.names.is_empty()).then_some(BROKER_NAMES))
         .chain(drills)
+        .chain((!state.drills.history.is_empty()).then_some(DRILL_RECORDS))
         .chain(operators)
         .chain(steering)
         .chain(external)
@@ -228,6 +240,12 @@ pub fn format_of_state(state: &State) -> u32 {
 pub fn limit(command: &mut Command, format: u32) {
     if format < PRIORITIES {
         remove_priority(command);
+    }
+    // A schedule relies on its records, so its drill is refused instead.
+    if format < DRILL_RECORDS
+        && let Command::StartDrill { starter, .. } = command
+    {
+        starter.take_if(|starter| !starter.is_scheduled);
     }
     if format < LOST_PUBLIC_CALLS
         && let Command::StartDrain { schedule, .. } = command
@@ -282,6 +300,7 @@ pub fn refuse(commands: &[Command], format: u32) -> Option<Vec<CommandResult>> {
             EXTERNAL_TRUST => ExternalRefusal::NeedsUpgrade.into(),
             OPERATORS => Refusal::OperatorsNeedUpgrade,
             _ if matches!(command, Command::Apply(_)) => Refusal::SettingsNeedUpgrade,
+            _ if records_drill(command) => Refusal::DrillRecordsNeedUpgrade,
             _ if matches!(command, Command::StartDrill { .. }) => Refusal::DrillNeedsUpgrade,
             _ if matches!(command, Command::SetBrokerAddress { .. }) => Refusal::BrokerAddressNeedsUpgrade,
             _ => Refusal::SteeringNeedsUpgrade,

@@ -81,6 +81,7 @@ pub fn encode_state(state: &State) -> Vec<u8> {
             expires_ms: running.expires_ms,
         }),
         finished: drills.finished.iter().map(finished).collect(),
+        drill_history: drills.history.iter().map(Into::into).collect(),
         brokers: brokers
             .active
             .iter()
@@ -193,7 +194,11 @@ pub fn decode_state(bytes: Bytes) -> Result<State, Corrupt> {
             .join_hashes
             .insert(TokenId::from_bytes(array("join_hashes", id)?));
     }
-    state.drills = load_drills(stored_state.running, stored_state.finished)?;
+    state.drills = load_drills(
+        stored_state.running,
+        stored_state.finished,
+        &stored_state.drill_history,
+    )?;
     state.brokers = Brokers {
         retired: stored_state.retired.into_iter().collect(),
         ..Brokers::default()
@@ -239,6 +244,7 @@ fn load_token(token: &stored::Token) -> Result<(TokenId, TokenRecord), Corrupt> 
 fn load_drills(
     running: Option<stored::RunningDrill>,
     finished: Vec<stored::FinishedDrill>,
+    history: &[tombolo_wire::v1::DrillRecord],
 ) -> Result<Drills, Corrupt> {
     let drill = |drill: Option<tombolo_wire::v1::Drill>| -> Result<Drill, Corrupt> {
         Ok(Drill::try_from(&required("drill", drill)?)?)
@@ -258,6 +264,7 @@ fn load_drills(
     Ok(Drills {
         running: running.transpose()?,
         finished: finished.collect::<Result<_, _>>()?,
+        history: history.iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
     })
 }
 

@@ -48,6 +48,7 @@ async fn a_read_only_operator_changes_nothing() {
         code(client.rotate_root(v1::RotateRootRequest::default()).await),
         code(client.external_trust(v1::ExternalTrustRequest {}).await),
         issue(&reader, api, "operator/kim.read-only").await,
+        code(client.drill_history(v1::DrillHistoryRequest::default()).await),
         code(client.get_settings(v1::GetSettingsRequest {}).await),
         code(
             client
@@ -58,7 +59,7 @@ async fn a_read_only_operator_changes_nothing() {
                 .await,
         ),
     ];
-    assert_eq!(allowed, [None; 9]);
+    assert_eq!(allowed, [None; 10]);
     let stage = v1::RotateRootRequest {
         step: Step::Stage.into(),
         force: false,
@@ -80,13 +81,14 @@ async fn a_read_only_operator_changes_nothing() {
         code(client.add_domain(v1::AddDomainRequest::default()).await),
         code(client.remove_domain(v1::RemoveDomainRequest::default()).await),
         code(client.start_drill(v1::StartDrillRequest::default()).await),
+        code(client.record_drill(v1::RecordDrillRequest::default()).await),
         code(client.stop_drill(v1::StopDrillRequest::default()).await),
         code(client.revoke_operator(v1::RevokeOperatorRequest::default()).await),
         code(create(&reader, api, "kim").await),
         issue(&reader, api, "operator/kim").await,
         issue(&reader, api, "broker/2").await,
     ];
-    assert_eq!(refused, [Some(Code::PermissionDenied); 21]);
+    assert_eq!(refused, [Some(Code::PermissionDenied); 22]);
     broker.node.stop().await;
 }
 

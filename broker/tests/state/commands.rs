@@ -195,5 +195,6 @@ pub(crate) fn start(drill: Drill) -> Command {
     Command::StartDrill {
         drill: Box::new(drill),
         force: false,
+        starter: None,
     }
 }

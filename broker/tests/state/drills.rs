@@ -81,6 +81,7 @@ fn drills_are_refused_with_a_reason() {
     let forced = Command::StartDrill {
         drill: Box::new(drill("west", "east", "shop/cart")),
         force: true,
+        starter: None,
     };
     let Reply::DrillStarted { id } = log.done(forced.clone()) else {
         panic!("not started")

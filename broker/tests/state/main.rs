@@ -3,6 +3,7 @@
 
 mod commands;
 mod drains;
+mod drill_history;
 mod drills;
 mod external;
 mod group;

@@ -92,6 +92,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         (name.clone(), name, key).prop_map(|(target, from, key)| Command::StartDrill {
             drill: Box::new(drill(target, from, key)),
             force: true,
+            starter: Some(super::drill_history::starter(true)),
         }),
         fault.prop_map(|(from, key)| start(http_fault(from, key))),
         (1..40_u64).prop_map(|id| Command::StopDrill { id: DrillId(id) }),

@@ -7,6 +7,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use tombolo_daemon::address::DnsName;
 
 use super::Threads;
+use super::kubernetes::Kube;
 
 #[derive(Debug, ClapArgs)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -83,6 +84,18 @@ pub(crate) enum BrokerCommand {
         /// The broker.toml of the broker
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
+        /// Print only the broker's own operator, and no key-encryption key
+        #[arg(long)]
+        only_identity: bool,
+    },
+    /// Copy an operator's identity from a broker of this Kubernetes cluster. The CronJobs of the brokers' chart run it
+    #[command(hide = true)]
+    FetchIdentity {
+        #[command(flatten)]
+        kube: Kube,
+        /// The folder to write
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
     },
     /// Wait until a new broker has received its files
     #[command(hide = true)]

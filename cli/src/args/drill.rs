@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 use tombolo_clusterset::model::share::Share;
-use tombolo_clusterset::{ClusterId, DrillKind as Kind, ServiceKey};
+use tombolo_clusterset::{ClusterId, DrillKind as Kind, Namespace, ServiceKey};
 
 use super::{Clusters, parse_duration};
 
@@ -43,12 +43,6 @@ impl DrillKind {
     }
 }
 
-/// All kinds but http-fault, which has no target.
-fn kinds_with_target() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let kinds = DrillKind::value_variants().iter();
-    kinds.filter_map(|kind| Some(("kind", kind.without_fault()?.as_str())))
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum Drill {
     /// Run a drill: steady traffic, a failure, the recovery, a verdict. The failure also affects real traffic
@@ -57,6 +51,24 @@ pub(crate) enum Drill {
     Show,
     /// Stop the running drill now
     Stop,
+    /// List the past drills, the newest first
+    History(DrillHistory),
+}
+
+#[derive(Debug, Clone, ClapArgs)]
+pub(crate) struct DrillHistory {
+    /// Only this service
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    pub(crate) service: Option<ServiceKey>,
+    /// Only the services of this namespace
+    #[arg(long, conflicts_with = "service")]
+    pub(crate) namespace: Option<Namespace>,
+    /// Only the drills of this last period, such as 90d
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
+    pub(crate) since: Option<Duration>,
+    /// Write a printable page with the last proof and the gaps of each export
+    #[arg(long, value_name = "FILE.html")]
+    pub(crate) report: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, ClapArgs)]
@@ -64,12 +76,21 @@ pub(crate) struct DrillRun {
     /// The failure to rehearse
     #[arg(long, value_enum)]
     pub(crate) kind: DrillKind,
-    /// The cluster that fails; not for http-fault
-    #[arg(long, required_if_eq_any = kinds_with_target())]
+    /// The cluster that fails; not for http-fault. Default with --scheduled: the exporter whose last attempt is oldest
+    #[arg(long)]
     pub(crate) target: Option<ClusterId>,
     /// The service to call during the drill
-    #[arg(long, value_name = "NAMESPACE/NAME")]
-    pub(crate) service: ServiceKey,
+    #[arg(long, value_name = "NAMESPACE/NAME", required_unless_present = "namespace")]
+    pub(crate) service: Option<ServiceKey>,
+    /// With --scheduled: take the services of this namespace in turn, if they have an HTTP or gRPC port
+    #[arg(long, requires = "scheduled", conflicts_with_all = ["service", "port"])]
+    pub(crate) namespace: Option<Namespace>,
+    /// Run unattended: ask nothing, skip the drill if it is unsafe or has failed before, and stop it on harm
+    #[arg(long, conflicts_with_all = ["force", "real"])]
+    pub(crate) scheduled: bool,
+    /// End the failure as soon as real calls get worse
+    #[arg(long)]
+    pub(crate) stop_on_harm: bool,
     /// The calling cluster; default: a member with a link to the target, or the target itself for service-down. http-fault needs it
     #[arg(long, required_if_eq("kind", "http-fault"))]
     pub(crate) from: Option<ClusterId>,
@@ -115,6 +136,13 @@ pub(crate) struct DrillRun {
     pub(crate) http_fault: HttpFaultOptions,
 }
 
+impl DrillRun {
+    /// Whether the kind needs --target, which the parser cannot say beside --scheduled.
+    pub(super) fn lacks_target(&self) -> bool {
+        self.target.is_none() && !self.scheduled && self.kind != DrillKind::HttpFault
+    }
+}
+
 /// The fault of `--kind http-fault`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, ClapArgs)]
 #[command(next_help_heading = "Options of http-fault")]
@@ -143,7 +171,11 @@ mod tests {
     fn parse(options: &str) -> Result<DrillRun, clap::error::ErrorKind> {
         let start = ["tombolo", "drill", "run", "--service", "shop/checkout"];
         let args = start.into_iter().chain(options.split_whitespace());
-        match Args::try_parse_from(args).map_err(|error| error.kind())?.command {
+        match Args::try_parse_from(args)
+            .and_then(Args::checked)
+            .map_err(|error| error.kind())?
+            .command
+        {
             Command::Drill(Drill::Run(run)) => Ok(*run),
             other => panic!("{other:?}"),
         }
@@ -181,6 +213,19 @@ mod tests {
             let with = |option: &str| parse(&format!("--kind {} {option} east", name.get_name()));
             assert!(with(needed).is_ok(), "{kind:?}");
             assert_eq!(with(other).err(), Some(MissingRequiredArgument), "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn a_schedule_needs_no_target_and_cannot_be_forced() {
+        assert!(parse("--kind service-down --scheduled").is_ok());
+        for other in ["--force", "--real", "--namespace shop"] {
+            let parsed = parse(&format!("--kind service-down --scheduled {other}"));
+            assert_eq!(
+                parsed.err(),
+                Some(clap::error::ErrorKind::ArgumentConflict),
+                "{other}"
+            );
         }
     }
 

@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures_util::future::{BoxFuture, join_all};
-use tombolo_dashboard::{Answer, Clusterset, Page, RiskItem};
+use tombolo_dashboard::{Answer, Clusterset, Page, Readiness};
 use tombolo_observability::report::{self, Report};
 
 use super::refusals::Refusals;
-use super::risks;
+use super::{proofs, risks};
 use crate::args::{Dashboard, Target};
 use crate::interrupt::interrupted;
 use crate::operator::BrokerConnector;
 use crate::operator::counting::{ClusterAccess, clusters};
-use crate::operator::view::from_brokers;
+use crate::operator::drill_history::{self, Records};
+use crate::operator::view::{from_brokers, now_unix_ms};
 use crate::output::{eprint_line, print_line};
 
 /// Processes on this machine tell their counters at once.
@@ -102,17 +103,34 @@ impl Clusterset for PageAddress {
         Box::pin(async { join_all(self.clusters.iter().map(reports)).await.concat() })
     }
 
-    fn risks(&self) -> BoxFuture<'_, Result<Vec<RiskItem>, String>> {
+    fn readiness(&self) -> BoxFuture<'_, Readiness> {
+        let ask = async {
+            let connector = self.brokers()?;
+            let (broker, state) = from_brokers(&connector).await.map_err(unknown)?;
+            let history = async {
+                let mut client = connector.for_broker(broker).connect().await?;
+                drill_history::read(&mut client, Records::Decisive).await
+            };
+
+            let records = history.await.map_err(unknown);
+            Ok(Readiness {
+                risks: Ok(risks::of(&state)),
+                proofs: records.map(|records| proofs::of(&state, &records, now_unix_ms())),
+            })
+        };
+
         Box::pin(async {
-            let (_, records) = from_brokers(&self.brokers()?).await.map_err(unknown)?;
-            Ok(risks::of(&records))
+            ask.await.unwrap_or_else(|reason: String| Readiness {
+                risks: Err(reason.clone()),
+                proofs: Err(reason),
+            })
         })
     }
 
     fn refusals(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async {
             let mut refusals = Refusals::default();
-            // `risks` shows the error.
+            // `readiness` shows the error.
             if let Ok(connector) = self.brokers() {
                 refusals.ask(&connector).await;
             }

@@ -1,14 +1,18 @@
 //! `tombolo drill`: rehearses a failure under measured traffic.
 
+mod audit_report;
 mod description;
 mod dns_watch;
 mod fault_result;
+mod history;
 mod html_report;
 mod names;
 mod observe;
 mod plan;
+mod proof;
 mod real_calls;
 mod result;
+mod scheduled;
 mod standby;
 
 use std::fs::File;
@@ -19,20 +23,27 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tombolo_clusterset::model::share::Share;
+use tombolo_clusterset::operations::drill::history::{Outcome, RecordedResult};
 use tombolo_clusterset::operations::drill::{Callers, HttpFault, Processes};
-use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind};
+use tombolo_clusterset::{ClusterId, Drill, DrillKind, ServiceKey};
 use tombolo_wire::v1;
+use tombolo_wire::v1::operator_client::OperatorClient;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use super::status::{self, DrillItem};
 use crate::args::{self, Drill as Command, DrillRun, Target};
 use crate::interrupt::interrupted;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, Request};
+use crate::operator::drill_history::{self, Records};
 use crate::operator::view::{From, Source, View};
 use crate::operator::{BrokerConnector, applications, status_error};
-use crate::output::{confirm, eprint_line, print, print_line};
+use crate::output::{confirm, eprint_line, print, print_line, warn};
 use description::effect_on_traffic;
+use html_report::write_report;
 use names::Names;
+use observe::Observations;
 use result::DrillResult;
 
 /// How long killed processes may take to answer again.
@@ -41,7 +52,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Exit code of an inconclusive drill.
+/// Exit code of a drill that proves nothing.
 const INCONCLUSIVE: u8 = 2;
 
 /// Default share of the requests that get a fault, in steps of 0.01 %: enough for a result within seconds.
@@ -65,6 +76,7 @@ struct Running {
 pub(crate) async fn run(target: &Target, command: Command) -> Result<ExitCode> {
     match command {
         Command::Run(args) => return run_drill(target, &args).await,
+        Command::History(args) => history::run(target, &args).await?,
         Command::Show => {
             let view = View::gather(target).await?;
             require_broker(&view)?;
@@ -151,68 +163,199 @@ async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
     let connector = status::all_brokers(target, &groups)?;
     let view = view?;
     require_broker(&view)?;
-    let (drilled, from) = clusters(&view, kind, args)?;
-    if args.real {
-        check_processes(target, kind, &drilled).await?;
-    }
-    let default_path = kind.properties().is_in_sidecars.then(|| "/".to_owned());
-    let requested = Drill {
-        id: DrillId(0),
-        kind,
-        target: drilled,
-        from,
-        service: args.service.clone(),
-        port: args.port,
-        http_get: args.http_get.clone().or(default_path),
-        rate_per_second: args.rate,
-        baseline: args.baseline,
-        duration: args.duration,
-        recovery: args.recovery,
-        real: args.real,
+    let session = Session {
+        target,
+        args,
+        connector: &connector,
+        view: &view,
     };
-    // A clusterset of `up` is for testing, so no confirmation is needed.
-    if target.is_remote() && !args.yes {
-        confirm(requested.target.as_str(), &effect_on_traffic(&requested))?;
-    }
-    let names = names(&view, args, &requested).await;
-    let drill = start(&connector, &requested, args.force).await?;
-    let observations = tokio::select! {
-        observations = observe::run(target, &connector, &view, &drill) => observations,
-        () = interrupted() => Err(anyhow::anyhow!("interrupted")),
-    };
-    let mut observations = match observations {
-        Ok(observations) => observations,
-        Err(error) => {
-            // The drill would end on its own, but the failure should not last longer than necessary.
-            return Err(match stop(target, &connector, &drill).await {
-                Ok(()) => error.context(format!("drill {} is stopped", drill.id.0)),
-                Err(other) => error.context(format!(
-                    "drill {} could not be stopped, but ends on its own: {other:#}",
-                    drill.id.0
-                )),
-            });
-        }
-    };
-    if drill.kind.properties().is_in_sidecars && !observations.report.error.is_empty() {
-        bail!("{} refuses the drill: {}", drill.from, observations.report.error);
-    }
-    if let Some(real) = &mut observations.real_calls {
-        real.latency_budget = args.latency_budget;
+    for cluster in args.target.iter().chain(&args.from) {
+        view.member(cluster)?;
     }
 
-    observations.names = Some(names);
-    let result = DrillResult::of(&drill, &observations);
-    print(target.output, "drill", &result, DrillResult::text)?;
-    if let Some(report) = &args.report {
-        std::fs::write(report, html_report::html(&result))
-            .with_context(|| format!("cannot write {}", report.display()))?;
-        eprint_line(&format!("report: {}", report.display()));
+    if args.scheduled {
+        session.run_scheduled(kind).await
+    } else {
+        session.run_by_hand(kind).await
     }
-    Ok(match result.verdict {
-        "passed" => ExitCode::SUCCESS,
-        "failed" => ExitCode::FAILURE,
-        _ => ExitCode::from(INCONCLUSIVE),
-    })
+}
+
+/// One run of the command, which has reached the brokers.
+struct Session<'a> {
+    target: &'a Target,
+    args: &'a DrillRun,
+    connector: &'a BrokerConnector,
+    view: &'a View,
+}
+
+impl Session<'_> {
+    async fn run_by_hand(&self, kind: DrillKind) -> Result<ExitCode> {
+        let Self {
+            target, args, view, ..
+        } = *self;
+        let service = args.service.as_ref().context("a drill needs --service")?;
+        let requested = plan::requested(args, kind, service, clusters(view, kind, service, args)?);
+
+        if args.real {
+            check_processes(target, kind, &requested.target).await?;
+        }
+        // A clusterset of `up` is for testing, so no confirmation is needed.
+        if target.is_remote() && !args.yes {
+            confirm(requested.target.as_str(), &effect_on_traffic(&requested))?;
+        }
+
+        let names = names(view, args, &requested).await;
+        let started = start(&mut self.connector.connect().await?, &requested, args).await;
+        self.follow(started.map_err(|status| status_error(&status))?, names)
+            .await
+    }
+
+    async fn run_scheduled(&self, kind: DrillKind) -> Result<ExitCode> {
+        let Self { args, view, .. } = *self;
+
+        // An older broker would ignore the schedule. It has no history, so both calls go to one broker.
+        let mut client = self.connector.connect().await?;
+        let records = drill_history::read(&mut client, Records::Decisive).await?;
+        let (requested, skip) = scheduled::choose(view, args, kind, &records)?;
+        if let Some(why) = skip {
+            return self.skip(&requested, why).await;
+        }
+
+        let names = names(view, args, &requested).await;
+        match start(&mut client, &requested, args).await {
+            Ok(reply) => self.follow(reply, names).await,
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                self.skip(&requested, scheduled::without_advice(status.message()))
+                    .await
+            }
+            Err(status) => Err(status_error(&status)),
+        }
+    }
+
+    async fn skip(&self, drill: &Drill, why: String) -> Result<ExitCode> {
+        let skipped = scheduled::Skipped::of(drill, why.clone());
+        self.record(drill, &RecordedResult::new(Outcome::Skipped, why))
+            .await?;
+
+        print(
+            self.target.output,
+            "skipped-drill",
+            &skipped,
+            scheduled::Skipped::text,
+        )?;
+        Ok(ExitCode::from(INCONCLUSIVE))
+    }
+
+    /// Observes the drill that has started. Then prints its result, and records it.
+    async fn follow(&self, started: v1::StartDrillReply, names: Names) -> Result<ExitCode> {
+        let Self { target, args, .. } = *self;
+        let drill = started
+            .drill
+            .context("the broker's reply contains no drill; see `tombolo drill show`")?;
+        let drill = Drill::try_from(&drill)
+            .context("the broker's reply is invalid; use a tombolo of the same version as the brokers")?;
+
+        let mut observations = self.observe(&drill).await?;
+        if drill.kind.properties().is_in_sidecars && !observations.report.error.is_empty() {
+            bail!("{} refuses the drill: {}", drill.from, observations.report.error);
+        }
+        if let Some(real) = &mut observations.real_calls {
+            real.latency_budget = args.latency_budget;
+        }
+
+        observations.names = Some(names);
+        let result = DrillResult::of(&drill, &observations);
+        let recorded = result.recorded(&observations);
+        // A closed output must not lose the record, and lost brokers must not lose the output.
+        let written = self.record(&drill, &recorded).await;
+
+        print(target.output, "drill", &result, DrillResult::text)?;
+        if let Some(report) = &args.report {
+            write_report(report, &html_report::html(&result))?;
+        }
+        written?;
+
+        Ok(match recorded.outcome {
+            Outcome::Passed => ExitCode::SUCCESS,
+            Outcome::Unproven if !args.scheduled => ExitCode::SUCCESS,
+            Outcome::Failed => ExitCode::FAILURE,
+            Outcome::Unproven | Outcome::Inconclusive | Outcome::Skipped => ExitCode::from(INCONCLUSIVE),
+        })
+    }
+
+    /// After an error, the drill is stopped.
+    async fn observe(&self, drill: &Drill) -> Result<Observations> {
+        let Self {
+            target,
+            connector,
+            view,
+            ..
+        } = *self;
+        let mut harm = None;
+        let observed = tokio::select! {
+            observations = observe::run(target, connector, view, drill) => observations,
+            Err(error) = self.stop_on_harm(drill, &mut harm) => Err(error),
+            () = interrupted() => Err(anyhow::anyhow!("interrupted")),
+        };
+        let error = match observed {
+            Ok(observations) => return Ok(Observations { harm, ..observations }),
+            Err(error) => error,
+        };
+
+        // The drill would end on its own, but the failure should not last longer than necessary.
+        let error = match stop(target, connector, drill).await {
+            Ok(()) => error.context(format!("drill {} is stopped", drill.id.0)),
+            Err(other) => error.context(format!(
+                "drill {} could not be stopped, but ends on its own: {other:#}",
+                drill.id.0
+            )),
+        };
+        // Harm that was seen must not be repeated.
+        if let Some(why) = harm
+            && let Err(other) = self
+                .record(drill, &RecordedResult::new(Outcome::Failed, why))
+                .await
+        {
+            warn(&format!("{other:#}"));
+        }
+        Err(error)
+    }
+
+    /// Ends the failure when real calls get worse, if the options ask for that. `harm` then gets the reason.
+    async fn stop_on_harm(&self, drill: &Drill, harm: &mut Option<String>) -> Result<()> {
+        if !self.args.scheduled && !self.args.stop_on_harm {
+            return Ok(());
+        }
+        let began = Instant::now();
+        let Some(why) =
+            real_calls::await_harm(self.connector, self.view, drill, self.args.latency_budget).await
+        else {
+            return Ok(());
+        };
+
+        let seconds = began.elapsed().as_secs_f64();
+        eprint_line(&format!(
+            "{seconds:6.1}s  real calls got worse; the failure ends now"
+        ));
+        *harm = Some(format!(
+            "{why}; the failure was stopped after {:.1} s",
+            seconds - drill.baseline.as_secs_f64()
+        ));
+        stop(self.target, self.connector, drill).await
+    }
+
+    /// Only a schedule depends on its records, so a drill by hand gets a warning instead of the error.
+    async fn record(&self, drill: &Drill, result: &RecordedResult) -> Result<()> {
+        let written = drill_history::write(self.connector, drill, result).await;
+
+        match written.context("the result is not recorded") {
+            Err(error) if !self.args.scheduled => {
+                warn(&format!("{error:#}"));
+                Ok(())
+            }
+            written => written,
+        }
+    }
 }
 
 async fn names(view: &View, args: &DrillRun, drill: &Drill) -> Names {
@@ -225,18 +368,19 @@ async fn names(view: &View, args: &DrillRun, drill: &Drill) -> Names {
 }
 
 /// The cluster that fails, and the calling one.
-fn clusters(view: &View, kind: DrillKind, args: &DrillRun) -> Result<(ClusterId, ClusterId)> {
-    for cluster in args.target.iter().chain(&args.from) {
-        view.member(cluster)?;
-    }
-
+fn clusters(
+    view: &View,
+    kind: DrillKind,
+    service: &ServiceKey,
+    args: &DrillRun,
+) -> Result<(ClusterId, ClusterId)> {
     match (&args.target, &args.from) {
         (Some(target), Some(from)) => Ok((target.clone(), from.clone())),
         (Some(target), None) if kind.properties().losing_callers == Callers::All => {
             Ok((target.clone(), target.clone()))
         }
         (Some(target), None) => {
-            let from = plan::default_from(view, target, &args.service).with_context(|| {
+            let from = plan::default_from(view, target, service).with_context(|| {
                 format!("{target} is the only member; a drill needs another one to send traffic from")
             })?;
             Ok((target.clone(), from))
@@ -247,22 +391,17 @@ fn clusters(view: &View, kind: DrillKind, args: &DrillRun) -> Result<(ClusterId,
     }
 }
 
-async fn start(connector: &BrokerConnector, requested: &Drill, force: bool) -> Result<Drill> {
-    let mut client = connector.connect().await?;
+async fn start(
+    client: &mut OperatorClient<Channel>,
+    requested: &Drill,
+    args: &DrillRun,
+) -> Result<v1::StartDrillReply, Status> {
     let request = v1::StartDrillRequest {
         drill: Some(requested.into()),
-        force,
+        force: args.force,
+        is_scheduled: args.scheduled,
     };
-    let reply = client
-        .start_drill(request)
-        .await
-        .map_err(|status| status_error(&status))?
-        .into_inner();
-    let drill = reply
-        .drill
-        .context("the broker's reply contains no drill; see `tombolo drill show`")?;
-    Drill::try_from(&drill)
-        .context("the broker's reply is invalid; use a tombolo of the same version as the brokers")
+    Ok(client.start_drill(request).await?.into_inner())
 }
 
 fn kind(args: &DrillRun) -> Result<DrillKind> {
@@ -293,6 +432,13 @@ fn check_args(kind: DrillKind, args: &DrillRun) -> Result<()> {
         args.latency_budget.is_none() || !properties.is_in_sidecars,
         "--latency-budget is not for --kind {name}"
     );
+    ensure!(
+        !args.stop_on_harm || !properties.is_in_sidecars,
+        "--stop-on-harm is not for --kind {name}; its --error-budget ends the faults"
+    );
+    if args.scheduled {
+        scheduled::check_args(kind, args)?;
+    }
     if args.real && properties.kills.is_none() {
         let effect = properties
             .cuts

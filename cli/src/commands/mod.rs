@@ -24,6 +24,7 @@ mod join;
 mod kubernetes;
 mod leave;
 mod operators;
+mod proofs;
 mod refusals;
 mod remainder;
 mod resolve;
@@ -93,7 +94,14 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             }
             BrokerCommand::Remove { id, force } => broker_group::remove(&target, id, force).await?,
             BrokerCommand::Backup { out } => broker_group::backup(&target, &out).await?,
-            BrokerCommand::Credential { config } => kubernetes::credential::print_credential(&config)?,
+            BrokerCommand::Credential {
+                config,
+                only_identity: false,
+            } => kubernetes::credential::print_credential(&config)?,
+            BrokerCommand::Credential { config, .. } => kubernetes::credential::print_identity(&config)?,
+            BrokerCommand::FetchIdentity { kube, out } => {
+                kubernetes::credential::fetch_identity(&kube, &out).await?
+            }
             BrokerCommand::Seed { from, to } => kubernetes::seed::wait(&from, &to).await?,
             BrokerCommand::Receive { config, bytes } => kubernetes::seed::receive(&config, bytes).await?,
             BrokerCommand::Restore { from, config } => broker_group::restore(&from, &config).await?,

@@ -26,14 +26,15 @@ use tombolo_wire::v1;
 use tombolo_wire::v1::rotate_root_request::Step;
 
 use super::get::{ClusterItem, Clusters, LinkItem, Links};
-use super::risks;
 use super::survival::Survival;
+use super::{proofs, risks};
 use crate::args::{self, Target};
 use crate::finding::Finding;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, ProcessInfo, Request};
 use crate::operator::applications;
 use crate::operator::callers::Callers;
+use crate::operator::drill_history::{self, Records};
 use crate::operator::known_brokers::{address_of, remember};
 use crate::operator::pods::query_each_context;
 use crate::operator::stragglers::{self, Straggler};
@@ -179,7 +180,8 @@ async fn gather(target: &Target, clusters: &args::Clusters) -> Result<Status> {
     );
     let mut view = view?;
     view.query_listeners().await;
-    let (last_drains, sidecars, dns_servers) = tokio::join!(
+    let (failed_drills, last_drains, sidecars, dns_servers) = tokio::join!(
+        failed_drills(target, &groups, &view),
         last_drains(target, &groups, &view),
         stragglers::sidecars(&view.observed),
         stragglers::dns_servers(&view.observed)
@@ -192,6 +194,7 @@ async fn gather(target: &Target, clusters: &args::Clusters) -> Result<Status> {
     status.drains = Drains::of(&view.records, &callers, &last_drains);
     status.healthy &= !external.iter().any(Finding::is_problem);
     status.findings.extend(external);
+    status.findings.extend(failed_drills);
     status.findings.sort_by_key(|finding| finding.severity);
     Ok(status)
 }
@@ -248,6 +251,22 @@ async fn last_drains(target: &Target, groups: &[v1::GroupStatusReply], view: &Vi
         Drain::try_from(&timeout(QUERY_TIMEOUT, last).await.ok()??).ok()
     });
     join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// There are none without a quorum, which another finding reports. Brokers before 0.7 keep no records.
+async fn failed_drills(target: &Target, groups: &[v1::GroupStatusReply], view: &View) -> Vec<Finding> {
+    if groups.is_empty() || !view.source.fresh {
+        return Vec::new();
+    }
+    let read = async {
+        let mut client = BrokerConnector::from_target(target)?.connect().await?;
+        drill_history::read(&mut client, Records::Decisive).await
+    };
+
+    match timeout(QUERY_TIMEOUT, read).await {
+        Ok(Ok(records)) => proofs::findings(&view.records, &records, view::now_unix_ms()),
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
 }
 
 async fn callers(target: &Target, groups: &[v1::GroupStatusReply]) -> Callers {

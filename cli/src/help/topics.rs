@@ -210,10 +210,16 @@ pub(super) const TOPICS: &[Topic] = &[
         &[
             "--kind service-down --target east --service shop/checkout",
             "--kind http-fault --from west --service shop/checkout --status 503",
+            "--scheduled --kind service-down --namespace shop --http-get /",
         ],
     ),
     Topic::new("drill show", ALL, &[""]),
     Topic::new("drill stop", BROKERS, &[""]),
+    Topic::new(
+        "drill history",
+        ALL,
+        &["--service shop/checkout --since 90d", "--report drills.html"],
+    ),
     Topic::new(
         "drain",
         ALL,

@@ -88,6 +88,15 @@ pub(crate) fn remember(identity: &Path, group: &v1::GroupStatusReply) {
     }
 }
 
+/// The name and the text of a file that names only `broker`. Commands learn the others from it.
+pub(crate) fn file_of(broker: std::net::SocketAddr) -> Result<(String, String)> {
+    let known = KnownBrokers {
+        trust_domain: String::new(),
+        brokers: vec![broker.into()],
+    };
+    Ok((FILE.to_owned(), serde_json::to_string(&known)?))
+}
+
 /// Where operators reach `broker`: at its DNS name, if it has one.
 pub(crate) fn address_of(broker: &v1::BrokerStatus) -> Option<HostPort> {
     let api: std::net::SocketAddr = broker.api_address.parse().ok()?;

@@ -7,6 +7,7 @@ mod broker;
 pub(crate) mod callers;
 pub(crate) mod counting;
 pub(crate) mod dns;
+pub(crate) mod drill_history;
 pub(crate) mod external;
 pub(crate) mod known_brokers;
 pub(crate) mod lagging;

@@ -9,7 +9,7 @@ metadata:
     {{- include "tombolo.labels" . | nindent 4 }}
 data:
   values.yaml: |
-    {{- omit .Values "settings" "global" "enabled" | toYaml | nindent 4 }}
+    {{- omit .Values "settings" "drills" "global" "enabled" | toYaml | nindent 4 }}
   clusterset.yaml: |
     clusterset: {{ $clusterset | quote }}
     {{- with .Values.settings }}

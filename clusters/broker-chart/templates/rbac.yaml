@@ -174,3 +174,58 @@ subjects:
 - kind: ServiceAccount
   name: tombolo-broker-chart-{{ .Release.Namespace }}
   namespace: "{{ .Release.Namespace }}"
+{{- if .Values.drills }}
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-drills
+  namespace: "{{ .Release.Namespace }}"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-drills
+  namespace: "{{ .Release.Namespace }}"
+rules:
+- apiGroups:
+  - ""
+  resources:
+  - pods
+  verbs:
+  - list
+- apiGroups:
+  - ""
+  resources:
+  - pods/exec
+  verbs:
+  - get
+  - create
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: tombolo
+    app.kubernetes.io/part-of: tombolo
+    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
+  name: tombolo-drills
+  namespace: "{{ .Release.Namespace }}"
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: tombolo-drills
+subjects:
+- kind: ServiceAccount
+  name: tombolo-drills
+  namespace: "{{ .Release.Namespace }}"
+{{- end }}

@@ -260,7 +260,7 @@ pub fn name(id: u64) -> String {
 }
 
 /// The id in the name of an object; `None` for other names.
-fn broker_id(name: &str) -> Option<u64> {
+pub(crate) fn broker_id(name: &str) -> Option<u64> {
     name.strip_prefix(NAME)?.strip_prefix('-')?.parse().ok()
 }
 

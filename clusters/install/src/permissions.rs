@@ -7,7 +7,7 @@ mod node_mode;
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
-pub use self::broker_chart::BROKER_CHART;
+pub use self::broker_chart::{BROKER_CHART, SCHEDULED_DRILLS};
 pub use self::edge::{EDGE, EDGE_INSTALLER};
 pub use self::node_mode::{NODE_MODE, NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS};
 

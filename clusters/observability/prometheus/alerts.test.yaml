@@ -472,3 +472,32 @@ tests:
               summary: "Pods do not enforce the AccessPolicy shop/vault"
               description: "Its condition `Unprotected` says why. `tombolo get meshed` shows the pods without a proxy."
               runbook: "docs/tasks/troubleshooting.md#a-policy-has-no-effect"
+
+  # The last proofs are 36 days old. `cart` fails a drill, and then passes one. An injected fault is no proof, and `ledger` has no schedule.
+  - interval: 1m
+    input_series:
+      - { series: 'tombolo_broker_drill_failed{instance="1", service="shop/cart", target="east", kind="service-down", scheduled="true"}', values: 0x9 1x99 0x99 }
+      - { series: 'tombolo_broker_drill_failed{instance="2", service="shop/cart", target="east", kind="service-down", scheduled="true"}', values: 0x9 1x99 0x99 }
+      - { series: 'tombolo_broker_drill_last_passed_timestamp_seconds{service="shop/cart", target="east", kind="service-down", scheduled="true"}', values: -3100000x109 6600x99 }
+      - { series: 'tombolo_broker_drill_last_passed_timestamp_seconds{service="shop/cart", target="east", kind="http-fault", scheduled="false"}', values: 1x209 }
+      - { series: 'tombolo_broker_drill_last_passed_timestamp_seconds{service="pay/ledger", target="east", kind="service-down", scheduled="false"}', values: -3100000x209 }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: TomboloDrillFailed }
+      - eval_time: 11m
+        alertname: TomboloDrillFailed
+        exp_alerts:
+          - exp_labels: { severity: warning, service: shop/cart, target: east, kind: service-down }
+            exp_annotations:
+              summary: "The drill service-down of shop/cart in east has failed"
+              description: "`tombolo drill history` says why. Repair the cause, and pass the same drill by hand. Until then, schedules skip the service."
+              runbook: "docs/tasks/schedule-drills.md#after-a-failure"
+      - eval_time: 100m
+        alertname: TomboloFailoverUnproven
+        exp_alerts:
+          - exp_labels: { severity: warning, service: shop/cart }
+            exp_annotations:
+              summary: "No drill has proven the failover of shop/cart for 35 days"
+              description: "`tombolo drill history` shows the skips and their reasons. If it has no recent attempt, check the CronJob."
+              runbook: "docs/tasks/schedule-drills.md#read-the-history"
+      - { eval_time: 120m, alertname: TomboloDrillFailed }
+      - { eval_time: 120m, alertname: TomboloFailoverUnproven }

@@ -191,6 +191,26 @@ groups:
           summary: "A broker does not answer the leader"
           description: "`tombolo status` names it. Check TCP port 7401. Replace it if it has lost its disk."
           runbook: "docs/tasks/troubleshooting.md#the-brokers-do-not-answer"
+      - alert: TomboloDrillFailed
+        expr: max by (service, target, kind) (tombolo_broker_drill_failed) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The drill {{ $labels.kind }} of {{ $labels.service }} in {{ $labels.target }} has failed"
+          description: "`tombolo drill history` says why. Repair the cause, and pass the same drill by hand. Until then, schedules skip the service."
+          runbook: "docs/tasks/schedule-drills.md#after-a-failure"
+      # The wait covers the first drill of a service, which has no verdict while it runs.
+      - alert: TomboloFailoverUnproven
+        expr: |-
+          time() - max by (service) (
+            tombolo_broker_drill_last_passed_timestamp_seconds{kind=~"service-down|cluster-down|gateway-kill|link-cut"}
+          ) > 35 * 86400
+          and on (service) tombolo_broker_drill_last_passed_timestamp_seconds{scheduled="true"}
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "No drill has proven the failover of {{ $labels.service }} for 35 days"
+          description: "`tombolo drill history` shows the skips and their reasons. If it has no recent attempt, check the CronJob."
+          runbook: "docs/tasks/schedule-drills.md#read-the-history"
       - alert: TomboloServiceFailing
         expr: |-
           tombolo:failed_calls:rate5m / tombolo:calls:rate5m > 0.05

@@ -14,6 +14,7 @@ use crate::model::locality::Locality;
 use crate::model::loss_policy::LossPolicy;
 use crate::model::name::{ClusterId, Label, ServiceKey};
 use crate::model::snapshot::{ClusterView, Import, ImportedCluster, Snapshot};
+use crate::operations::drill::{Drill, DrillId, DrillKind};
 use crate::peers::reachability::{Link, LinkState};
 
 pub(crate) fn id(text: &str) -> ClusterId {
@@ -44,6 +45,24 @@ pub(crate) fn spec(ports: &[(&str, u16)]) -> ServiceSpec {
         traffic_distribution: String::new(),
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
+    }
+}
+
+/// The calling cluster is `north`.
+pub(crate) fn drill(kind: DrillKind, service: &str, target: &str) -> Drill {
+    Drill {
+        id: DrillId(1),
+        kind,
+        target: id(target),
+        from: id("north"),
+        service: key(service),
+        port: None,
+        http_get: None,
+        rate_per_second: 10,
+        baseline: Duration::from_secs(1),
+        duration: Duration::from_secs(1),
+        recovery: Duration::ZERO,
+        real: false,
     }
 }
 

@@ -23,6 +23,7 @@ mod refusals;
 mod repeats;
 mod requests;
 mod restarts;
+mod scheduled_drills;
 mod settings;
 mod shop;
 mod stored;

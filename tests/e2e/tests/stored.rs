@@ -161,6 +161,17 @@ fn a_backup_of_an_earlier_release_can_be_restored() {
 }
 
 fn restore(clusterset: &Clusterset) {
+    let clusters = ask_restored_broker(clusterset, &["get", "clusters"]);
+
+    let names = clusters["items"].as_array().expect("a list").iter();
+    assert_eq!(
+        names.map(|cluster| &cluster["id"]).collect::<Vec<_>>(),
+        [AKS, EKS, GKE]
+    );
+}
+
+/// Restores the file `backup` into a new broker, and returns its answer to `command`.
+pub(crate) fn ask_restored_broker(clusterset: &Clusterset, command: &[&str]) -> serde_json::Value {
     let restored = clusterset.path("restored");
     fs::create_dir_all(restored.join("data")).expect("a folder");
     let kek = clusterset.data_dir().join("brokers/1/data/kek");
@@ -194,25 +205,12 @@ fn restore(clusterset: &Clusterset) {
     });
     let api = address(7400).to_string();
     let identity = text(&restored.join("data/operator"));
-    let (clusters, _) = within(Duration::from_secs(30), "the broker answers", || {
-        let asked = [
-            "get",
-            "clusters",
-            "--broker",
-            &api,
-            "--identity",
-            &identity,
-            "-o",
-            "json",
-        ];
-        let finished = clusterset.tombolo(&asked);
+    let (answer, _) = within(Duration::from_secs(30), "the broker answers", || {
+        let options = ["--broker", &api, "--identity", &identity, "-o", "json"];
+        let finished = clusterset.tombolo(&[command, &options].concat());
         (finished.code == 0).then(|| finished.json()).ok_or(finished)
     });
-    let names = clusters["items"].as_array().expect("a list").iter();
-    assert_eq!(
-        names.map(|cluster| &cluster["id"]).collect::<Vec<_>>(),
-        [AKS, EKS, GKE]
-    );
+    answer
 }
 
 /// Certificates of clusters are valid for 30 days, that of the operator for 90.

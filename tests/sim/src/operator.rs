@@ -163,6 +163,7 @@ impl Operator {
                 Command::StartDrill {
                     drill: Box::new(drill(key, target, from, env)),
                     force: true,
+                    starter: None,
                 }
             }
         };

@@ -2,6 +2,7 @@
 
 mod chains;
 mod domains;
+mod drill_history;
 mod operators;
 mod root;
 mod settings;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tombolo_clusterset::operations::drill::history::Starter;
 use tombolo_clusterset::{Drill, DrillId, Namespace};
 use tombolo_daemon::address::DnsName;
 use tombolo_trust::token::MINT_RANDOM_LEN;
@@ -465,6 +467,10 @@ impl Operator for OperatorService {
         let command = Command::StartDrill {
             drill: Box::new(drill.clone()),
             force: true,
+            starter: Some(Starter {
+                operator: name.to_string(),
+                is_scheduled: request.is_scheduled,
+            }),
         };
         let (reply, _) = self.broker.decide(command).await?;
         let Reply::DrillStarted { id } = reply else {
@@ -527,6 +533,25 @@ impl Operator for OperatorService {
             report,
             drill: Some(drill),
         }))
+    }
+
+    async fn record_drill(
+        &self,
+        request: Request<v1::RecordDrillRequest>,
+    ) -> Result<Response<v1::Committed>, Status> {
+        let by = administrator(&self.broker, &request).await?;
+        self.record_result(&by, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn drill_history(
+        &self,
+        request: Request<v1::DrillHistoryRequest>,
+    ) -> Result<Response<v1::DrillHistoryReply>, Status> {
+        operator(&self.broker, &request)?;
+        self.catch_up().await?;
+        Ok(Response::new(self.history(request.get_ref().only_decisive)))
     }
 
     async fn start_drain(

@@ -2,8 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::path::Path;
+
+use anyhow::{Context, Result};
 
 use super::result::{Bar, DrillResult};
+use crate::output::eprint_line;
+
+pub(super) const PAGE_END: &str = "</main>\n</body>\n</html>\n";
 
 /// Size and margins of the chart, in SVG units.
 const WIDTH: f64 = 1080.0;
@@ -24,15 +30,10 @@ const COLOURS: usize = 6;
 pub(super) fn html(result: &DrillResult) -> String {
     let clusters = clusters(result);
     let title = format!("Drill {}: {} of {}", result.id, result.kind, result.target);
-    let mut page = String::new();
+    let mut page = page_start(&title, "");
     let _ = write!(
         page,
-        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <title>{title}</title>\n<style>{STYLE}</style>\n</head>\n<body>\n<main>\n\
-         <h1>{title}</h1>\n<p class=\"sub\">{sub}</p>\n\
-         <p class=\"verdict {verdict}\"><strong>{verdict}</strong>{why}</p>\n",
-        title = escape(&title),
+        "<p class=\"sub\">{sub}</p>\n<p class=\"verdict {verdict}\"><strong>{verdict}</strong>{why}</p>\n",
         sub = escape(&subtitle(result)),
         verdict = escape(result.verdict),
         why = if result.why.is_empty() {
@@ -97,8 +98,24 @@ pub(super) fn html(result: &DrillResult) -> String {
         }
         page.push_str("</ul>\n");
     }
-    page.push_str("</main>\n</body>\n</html>\n");
+    page.push_str(PAGE_END);
     page
+}
+
+/// A page up to its heading. `more_style` follows the common rules.
+pub(super) fn page_start(title: &str, more_style: &str) -> String {
+    format!(
+        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
+         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
+         <title>{title}</title>\n<style>{STYLE}{more_style}</style>\n</head>\n<body>\n<main>\n<h1>{title}</h1>\n",
+        title = escape(title)
+    )
+}
+
+pub(super) fn write_report(path: &Path, page: &str) -> Result<()> {
+    std::fs::write(path, page).with_context(|| format!("cannot write {}", path.display()))?;
+    eprint_line(&format!("report: {}", path.display()));
+    Ok(())
 }
 
 fn subtitle(result: &DrillResult) -> String {
@@ -339,7 +356,7 @@ fn seconds(ms: f64) -> String {
 }
 
 /// Escapes text for HTML content and quoted attributes.
-fn escape(text: &str) -> String {
+pub(super) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         match c {

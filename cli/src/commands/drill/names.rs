@@ -35,6 +35,11 @@ pub(super) fn calling_cluster(drill: &Drill) -> &ClusterId {
 }
 
 impl Names {
+    /// Whether the command has seen that the drill moves all callers of the own name in its namespace.
+    pub(super) fn covers_all_pods(&self) -> bool {
+        self.own_name_fails_over == Some(true) && self.unmoved_pods.is_empty()
+    }
+
     /// `read` has the application in the [`calling_cluster`]. None outside Kubernetes, where only the edge calls own names.
     pub(super) fn of(drill: &Drill, read: Option<Result<Vec<WithCallers>>>) -> Self {
         let key = &drill.service;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tombolo_clusterset::Drill;
+use tombolo_clusterset::model::app_protocol::is_http;
 use tombolo_clusterset::operations::drill::Processes;
 use tombolo_proxy::drill::plan::Schedule;
 use tombolo_wire::v1;
@@ -47,6 +48,10 @@ pub(super) struct Observations {
     pub(super) refusals: Refusals,
     /// What the command has read about the names of the service.
     pub(super) names: Option<Names>,
+    /// Why the command has stopped the drill.
+    pub(super) harm: Option<String>,
+    /// Whether the target's export has an HTTP or gRPC port.
+    pub(super) is_http: bool,
 }
 
 /// The killed processes and the time of the kill.
@@ -112,6 +117,11 @@ pub(super) async fn run(
     };
     let real_calls = real_calls::gather(connector, view, drill).await;
     refusals.ask(connector).await;
+
+    let export = view
+        .records
+        .exports
+        .get(&(drill.service.clone(), drill.target.clone()));
     Ok(Observations {
         report,
         killed,
@@ -120,6 +130,8 @@ pub(super) async fn run(
         standby,
         refusals,
         names: None,
+        harm: None,
+        is_http: export.is_some_and(|record| record.export.spec.ports.iter().any(is_http)),
     })
 }
 

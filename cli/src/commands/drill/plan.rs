@@ -4,12 +4,38 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tombolo_clusterset::operations::drill::{Processes, Sample, SampleResult};
-use tombolo_clusterset::{ClusterId, Drill, Lease, LinkState, ServiceKey};
+use tombolo_clusterset::{ClusterId, Drill, DrillId, DrillKind, Lease, LinkState, ServiceKey};
 use tombolo_wire::v1;
 
+use crate::args::DrillRun;
 use crate::local::control::Request;
 use crate::operator::MemberRecord;
 use crate::operator::view::View;
+
+/// The drill that `args` ask for. The clusters are the target and the calling one.
+pub(super) fn requested(
+    args: &DrillRun,
+    kind: DrillKind,
+    service: &ServiceKey,
+    (target, from): (ClusterId, ClusterId),
+) -> Drill {
+    let default_path = kind.properties().is_in_sidecars.then(|| "/".to_owned());
+
+    Drill {
+        id: DrillId(0),
+        kind,
+        target,
+        from,
+        service: service.clone(),
+        port: args.port,
+        http_get: args.http_get.clone().or(default_path),
+        rate_per_second: args.rate,
+        baseline: args.baseline,
+        duration: args.duration,
+        recovery: args.recovery,
+        real: args.real,
+    }
+}
 
 /// The default calling cluster. Prefers a cluster with a link to the target, then a live lease, then one that may import `service`
 /// from the target. None if there is no other member.
@@ -82,7 +108,6 @@ pub(super) fn samples(report: &v1::DrillReport) -> Vec<Sample> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use tombolo_clusterset::DrillKind;
     use tombolo_clusterset::model::share::Share;
     use tombolo_clusterset::operations::drill::HttpFault;
 
@@ -103,7 +128,7 @@ pub(super) mod tests {
 
     pub(crate) fn drill(kind: DrillKind) -> Drill {
         Drill {
-            id: tombolo_clusterset::DrillId(42),
+            id: DrillId(42),
             kind,
             target: fixtures::id("east"),
             from: fixtures::id("west"),

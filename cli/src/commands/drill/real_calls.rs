@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
-use tombolo_clusterset::operations::drill::{DrillCalls, FAILOVER_TIME};
+use tokio::time::{Instant, sleep, timeout};
+use tombolo_clusterset::operations::drill::{DrillCalls, FAILOVER_TIME, harm_so_far};
 use tombolo_clusterset::{ClusterId, Drill, Lease, shortened_list};
 
 use crate::commands::counts::{BLINDNESS, Counts, evidence};
@@ -17,6 +17,9 @@ const REPORT_DELAY: Duration = Duration::from_secs(5);
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
+/// Agents report their counts as often.
+const JUDGE_EVERY: Duration = Duration::from_millis(500);
+
 /// Most clusters in one line.
 const NAMED_MAX: usize = 10;
 
@@ -26,6 +29,8 @@ pub(super) struct RealCalls {
     pub(super) calls: DrillCalls,
     /// The operator's limit for them.
     pub(super) latency_budget: Option<Duration>,
+    /// Whether callers in the target can reach its pods without a proxy. Such calls are neither moved nor counted.
+    pub(super) has_kube_proxy: bool,
     /// Members whose counts are missing or incomplete.
     unheard: Vec<ClusterId>,
     /// Why no broker has answered.
@@ -79,6 +84,30 @@ pub(super) async fn gather(connector: &BrokerConnector, view: &View, drill: &Dri
     }
 }
 
+/// Judges the calls while the failure lasts. Returns as soon as they are worse, with the reason. Call it when the drill starts.
+pub(super) async fn await_harm(
+    connector: &BrokerConnector,
+    view: &View,
+    drill: &Drill,
+    latency_budget: Option<Duration>,
+) -> Option<String> {
+    let judging = async {
+        sleep(drill.baseline + FAILOVER_TIME).await;
+
+        loop {
+            sleep(JUDGE_EVERY).await;
+            let callers = Callers::ask(connector, Some(drill.id)).await;
+            let real = RealCalls::of(drill, view.records.members.keys(), &callers);
+
+            if let Some(why) = harm_so_far(drill, &real.calls, latency_budget) {
+                return why;
+            }
+        }
+    };
+
+    timeout(drill.baseline + drill.duration, judging).await.ok()
+}
+
 impl RealCalls {
     pub(super) fn of<'m>(
         drill: &Drill,
@@ -88,6 +117,8 @@ impl RealCalls {
         let mut real = Self {
             calls: DrillCalls::new(drill.id),
             latency_budget: None,
+            has_kube_proxy: (callers.reports.iter())
+                .any(|report| report.cluster == drill.target && report.has_kube_proxy),
             unheard: Vec::new(),
             failure: callers.failure.clone(),
         };

@@ -1,8 +1,10 @@
 //! The result of a drill, as text and JSON.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::Serialize;
+use tombolo_clusterset::operations::drill::history::{Outcome, RecordedResult};
 use tombolo_clusterset::operations::drill::{
     BUCKET, DrillVerdict, Sample, SampleResult, judge, judge_http_fault, judge_real_calls,
 };
@@ -15,9 +17,9 @@ use super::dns_watch::{DnsObservation, relative_to_report};
 use super::fault_result::FaultResult;
 use super::names::Names;
 use super::observe::Observations;
-use super::plan;
 use super::real_calls::RealCallsResult;
 use super::standby::{self, Standby};
+use super::{plan, proof};
 use crate::commands::refusals;
 use crate::output::{Tone, paint};
 
@@ -40,6 +42,8 @@ pub(super) struct DrillResult {
     pub(super) verdict: &'static str,
     /// Why the drill did not pass; empty if it passed.
     pub(super) why: String,
+    /// Why a drill that has passed is recorded as `unproven`; null otherwise.
+    no_proof: Option<&'static str>,
     pub(super) requests_total: u64,
     /// Requests that were in flight when the failure started, and failed.
     pub(super) requests_interrupted: u64,
@@ -109,6 +113,8 @@ impl DrillResult {
             standby,
             refusals,
             names,
+            harm,
+            is_http: _,
         } = observations;
         let drill = match killed {
             Some(killed) => plan::with_failure_at_kill(drill, report.received_unix_us, killed.at_unix_us),
@@ -149,12 +155,13 @@ impl DrillResult {
             }
             _ => own,
         };
-        let (verdict, why) = verdict_and_reason(&match real_calls {
-            Some(real) => judge_real_calls(own, &real.calls, &drill.target, real.latency_budget),
-            None => own,
+        let (verdict, why) = verdict_and_reason(&match (harm, real_calls) {
+            (Some(why), _) => DrillVerdict::Failed { why: why.clone() },
+            (None, Some(real)) => judge_real_calls(own, &real.calls, &drill.target, real.latency_budget),
+            (None, None) => own,
         });
         let conclusive = verdict != "inconclusive";
-        let ms = |duration: std::time::Duration| duration.as_secs_f64() * 1000.0;
+        let ms = |duration: Duration| duration.as_secs_f64() * 1000.0;
         let bucket_ms = u64::try_from(BUCKET.as_millis()).unwrap_or(u64::MAX);
         let bars = result.timeline.iter().zip(0u64..).map(|(bucket, at)| Bar {
             at_ms: at * bucket_ms,
@@ -179,6 +186,7 @@ impl DrillResult {
             rate_per_second: rate_per_second(&drill, report),
             verdict,
             why,
+            no_proof: proof::missing_evidence(&drill, observations).filter(|_| verdict == "passed"),
             requests_total: result.requests_total,
             requests_interrupted: result.requests_interrupted,
             requests_failed: result.requests_failed,
@@ -203,6 +211,31 @@ impl DrillResult {
         }
     }
 
+    /// What the brokers keep of it.
+    pub(super) fn recorded(&self, observations: &Observations) -> RecordedResult {
+        let (outcome, why) = match (self.verdict, self.no_proof) {
+            ("passed", None) => (Outcome::Passed, ""),
+            ("passed", Some(why)) => (Outcome::Unproven, why),
+            ("failed", _) => (Outcome::Failed, self.why.as_str()),
+            _ => (Outcome::Inconclusive, self.why.as_str()),
+        };
+        let real = observations
+            .real_calls
+            .as_ref()
+            .map(|real| real.calls.failure.total);
+        let real = real.unwrap_or_default();
+
+        RecordedResult {
+            outcome,
+            why: why.to_owned(),
+            failover: self
+                .failover_ms
+                .and_then(|ms| Duration::try_from_secs_f64(ms / 1_000.0).ok()),
+            real_calls: real.calls,
+            real_failures: real.failures.saturating_add(real.unanswered),
+        }
+    }
+
     /// What follows the verdict in the text and the HTML report.
     pub(super) fn notes(&self) -> Vec<String> {
         let has_timeouts = self.verdict == "failed"
@@ -212,6 +245,7 @@ impl DrillResult {
                 .is_some_and(|real| real.failure.has_timeouts());
         let mut notes = refusals::notes(&self.refusals, has_timeouts);
 
+        notes.extend(self.no_proof.map(|why| format!("recorded as unproven: {why}")));
         notes.extend(self.names.iter().flat_map(|names| names.notes.clone()));
         notes
     }
@@ -330,7 +364,7 @@ fn steps(
     cut_short_ms: Option<f64>,
     budget_ended_ms: Option<f64>,
 ) -> Vec<Step> {
-    let ms = |duration: std::time::Duration| duration.as_secs_f64() * 1000.0;
+    let ms = |duration: Duration| duration.as_secs_f64() * 1000.0;
     let traffic = format!(
         "{} sends {} requests per second to {}",
         drill.from,
@@ -422,6 +456,8 @@ pub(super) mod tests {
             standby: Vec::new(),
             refusals: Default::default(),
             names: None,
+            harm: None,
+            is_http: false,
         }
     }
 

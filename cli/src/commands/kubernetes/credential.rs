@@ -7,8 +7,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use tombolo_daemon::Seams;
+use tombolo_install::shell::brokers::own_operator;
+use tombolo_install::shell::cluster::Cluster;
 use tombolo_trust::shell::files::IdentityDir;
 
+use crate::args::Kube;
+use crate::operator::known_brokers;
 use crate::output::warn;
 
 /// Largest file to read, bytes.
@@ -100,6 +104,33 @@ pub(crate) fn print_credential(config: &Path) -> Result<()> {
         "this broker has no operator's identity, because it has not joined its group yet"
     );
     crate::output::print_line(&serde_json::to_string(&credential)?)
+}
+
+/// `tombolo broker credential --only-identity`: prints the input for [`fetch_identity`].
+pub(crate) fn print_identity(config: &Path) -> Result<()> {
+    let config = crate::roles::broker_config(config)?;
+    let mut files = read_folder(&config.own_operator_path())?;
+    ensure!(
+        !files.is_empty(),
+        "this broker has no operator's identity, because it has not joined its group yet"
+    );
+
+    files.extend([known_brokers::file_of(config.api)?]);
+    crate::output::print_line(&serde_json::to_string(&files)?)
+}
+
+/// `tombolo broker fetch-identity`: writes the identity of a broker's own operator into `out`.
+pub(crate) async fn fetch_identity(kube: &Kube, out: &Path) -> Result<()> {
+    let cluster = Cluster::connect(&kube.context, kube.location.kubeconfig.as_deref()).await?;
+    let text = own_operator(&cluster, kube.location.namespace.as_str()).await?;
+    let files: BTreeMap<String, String> =
+        serde_json::from_str(&text).context("the broker returned an invalid identity")?;
+
+    std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
+    for (name, content) in &files {
+        create_file(&out.join(checked_file_name(name)?), content.as_bytes())?;
+    }
+    Ok(())
 }
 
 /// The files in `folder`, by name. A missing folder has none.

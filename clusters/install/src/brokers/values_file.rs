@@ -24,6 +24,18 @@ const PERMANENT: [&str; 6] = [
     "loadBalancerClass",
 ];
 
+/// The keys that only the chart can carry out, each with the refusal of the command.
+const ONLY_IN_CHART: [(&str, &str); 2] = [
+    (
+        "settings",
+        "only the chart applies `settings`; move them to a file for `tombolo apply`",
+    ),
+    (
+        "drills",
+        "only the chart schedules `drills`; let your own scheduler run `tombolo drill run --scheduled`",
+    ),
+];
+
 /// The options of one run.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ValuesFile {
@@ -42,13 +54,10 @@ impl ValuesFile {
     /// If a key is unknown, or a value has the wrong type.
     pub fn new(mut keys: Map<String, Value>) -> Result<Self, ValuesError> {
         keys.retain(|_, value| !value.is_null());
-        if keys
-            .remove("settings")
-            .is_some_and(|settings| !is_empty(&settings))
-        {
-            return Err(ValuesError::BrokerShape(
-                "only the chart applies `settings`; move them to a file for `tombolo apply`".to_owned(),
-            ));
+        for (key, refusal) in ONLY_IN_CHART {
+            if keys.remove(key).is_some_and(|value| !is_empty(&value)) {
+                return Err(ValuesError::BrokerShape(refusal.to_owned()));
+            }
         }
         let trust_domain = keys.remove("trustDomain").filter(|domain| !is_empty(domain));
 
@@ -198,6 +207,7 @@ mod tests {
         for (text, part) in [
             ("{sourceRange: []}", "sourceRange"),
             ("{settings: {clusters: {}}}", "tombolo apply"),
+            ("{drills: {shop: {}}}", "--scheduled"),
         ] {
             assert!(file(text).unwrap_err().to_string().contains(part), "{text}");
         }
@@ -216,12 +226,13 @@ mod tests {
         );
 
         let unknown = file("{unknown: 1}").unwrap_err().to_string();
-        let in_code =
-            unknown
-                .split('`')
-                .skip(3)
-                .step_by(2)
-                .chain(["trustDomain", "settings", "global", "enabled"]);
+        let in_code = unknown.split('`').skip(3).step_by(2).chain([
+            "trustDomain",
+            "settings",
+            "drills",
+            "global",
+            "enabled",
+        ]);
         assert_eq!(in_schema, in_code.collect());
     }
 }

@@ -10,7 +10,7 @@ use crate::options::InstallOptions;
 use crate::permissions::{
     AGENT, BROKER_CHART, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER,
     NODE_AGENT_INSTALLER, NODE_MODE, NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS, PRIORITY_CLASS,
-    Permission, Scope, WEBHOOK_KEY, WRITE_EXPORTS,
+    Permission, SCHEDULED_DRILLS, Scope, WEBHOOK_KEY, WRITE_EXPORTS,
 };
 
 /// ServiceAccount of the pods.
@@ -47,6 +47,11 @@ pub(super) fn broker_chart(namespace: &str) -> Vec<Object> {
         &format!("tombolo-broker-chart-{namespace}"),
         BROKER_CHART,
     )
+}
+
+/// The same for the CronJobs of drills.
+pub(super) fn scheduled_drills(namespace: &str) -> Vec<Object> {
+    account_with_permissions(namespace, "tombolo-drills", SCHEDULED_DRILLS)
 }
 
 /// The further roles and bindings of the agent in node mode.

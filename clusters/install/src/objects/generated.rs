@@ -38,6 +38,10 @@ pub fn generated_templates() -> Result<[(&'static str, String); 8], Error> {
     let of_edge = block("if .Values.mesh.edge", &documents(&access::edge(NAMESPACE))?);
     let of_key = block(KEY_IN_CLUSTER, &documents(&access::webhook_key(NAMESPACE))?);
     let of_node_mode = block(NODE_MODE, &documents(&access::node_mode(NAMESPACE))?);
+    let of_drills = block(
+        "if .Values.drills",
+        &documents(&access::scheduled_drills(NAMESPACE))?,
+    );
     let with_istio_kinds = |node_agent| -> Result<String, Error> {
         Ok(variants(
             ISTIO_KINDS,
@@ -68,7 +72,10 @@ pub fn generated_templates() -> Result<[(&'static str, String); 8], Error> {
         ("broker-chart/templates/_generated.tpl", definitions()?),
         (
             "broker-chart/templates/rbac.yaml",
-            format!("{RBAC_HEADER}{}", documents(&access::broker_chart(NAMESPACE))?),
+            format!(
+                "{RBAC_HEADER}{}{of_drills}",
+                documents(&access::broker_chart(NAMESPACE))?
+            ),
         ),
     ];
     // The version occurs only where it is meant.

@@ -1,4 +1,4 @@
-//! The permissions of the Job that installs the brokers from their chart.
+//! The permissions of the brokers' chart: of the Job that installs them, and of scheduled drills.
 
 use super::{ALL_VERBS, Permission, READ_VERBS, Scope};
 use crate::platform::MARKER_DEFINITIONS;
@@ -114,5 +114,16 @@ pub const BROKER_CHART: &[Permission] = &[
             "detects the controller of load balancers",
         ),
         &MARKER_DEFINITIONS,
+    ),
+];
+
+/// The CronJobs of scheduled drills have these, and only if the values name a drill.
+pub const SCHEDULED_DRILLS: &[Permission] = &[
+    own("", &["pods"], &["list"], "finds a running broker"),
+    own(
+        "",
+        &["pods/exec"],
+        &["get", "create"],
+        "gets an operator's identity from it",
     ),
 ];

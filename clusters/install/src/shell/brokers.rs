@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Pod, Service};
 use kube::api::{Api, ListParams};
 use kube::runtime::wait::await_condition;
 use tokio::time::timeout;
@@ -331,6 +331,32 @@ pub async fn credential(cluster: &Cluster, namespace: &str) -> Result<String, Er
         let state = pod::find(cluster, namespace, id).await?.as_ref().map(pod_state);
         brokers.push((state != Some(PodState::Ready), id));
     }
+
+    let arguments = ["broker", "credential", "--config", CONFIG_FILE];
+    first_output(cluster, namespace, brokers, &arguments).await
+}
+
+/// The identity of a broker's own operator, without the key-encryption key. It needs only the right to list pods, and `exec`.
+///
+/// # Errors
+/// The error of the first broker, if none provides it.
+pub async fn own_operator(cluster: &Cluster, namespace: &str) -> Result<String, Error> {
+    let pods: Vec<Pod> = list(cluster, namespace).await?;
+    let brokers = pods
+        .iter()
+        .filter_map(|one| Some((pod_state(one) != PodState::Ready, pod::id(one)?)));
+
+    let arguments = ["broker", "credential", "--config", CONFIG_FILE, "--only-identity"];
+    first_output(cluster, namespace, brokers.collect(), &arguments).await
+}
+
+/// Runs a command in one broker after the other, until it succeeds. Each of `brokers` has whether it is unready, and its id.
+async fn first_output(
+    cluster: &Cluster,
+    namespace: &str,
+    mut brokers: Vec<(bool, u64)>,
+    arguments: &[&str],
+) -> Result<String, Error> {
     brokers.sort_unstable();
 
     let mut first_error = None;
@@ -338,7 +364,7 @@ pub async fn credential(cluster: &Cluster, namespace: &str) -> Result<String, Er
         let print = Exec {
             broker,
             container: "broker",
-            arguments: &["broker", "credential", "--config", CONFIG_FILE],
+            arguments,
             input: &[],
             time_limit: CREDENTIAL_TIMEOUT,
         };

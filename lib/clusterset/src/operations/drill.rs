@@ -1,10 +1,12 @@
 //! Drills: simulated failures that are measured and then ended. Brokers replicate them, and each ends by itself at its expiry.
 
+pub mod history;
 mod http_fault;
 mod kind;
 mod phases;
 mod real_calls;
 mod result;
+pub mod schedule;
 
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use crate::model::name::{ClusterId, ServiceKey};
 pub use http_fault::{DELAY_MAX, FaultTally, FaultedRequest, HttpFault, TALLY_MIN};
 pub use kind::{Callers, Cut, DrillKind, Processes, Properties, Services};
 pub use phases::{FAILOVER_TIME, Phase};
-pub use real_calls::{DrillCalls, judge_real_calls};
+pub use real_calls::{DrillCalls, harm_so_far, judge_real_calls};
 pub use result::{
     BUCKET, Bucket, DnsSample, DrillResult, DrillVerdict, Sample, SampleResult, judge, judge_http_fault,
 };
@@ -70,6 +72,14 @@ impl Drill {
             Services::Drilled => *service == self.service,
             Services::All => true,
         }
+    }
+
+    /// Whether the same drill is still possible while `exporters` export its service.
+    pub fn can_be_repeated<'c>(&self, exporters: impl IntoIterator<Item = &'c ClusterId>) -> bool {
+        let needs_target = self.takes_away(&self.service);
+        exporters
+            .into_iter()
+            .any(|cluster| *cluster == self.target || !needs_target)
     }
 
     /// Whether the callers in `cluster` lose the target.

@@ -7,6 +7,7 @@ import { showMap } from "./map.js";
 
 const REFRESH_MS = 1000;
 const LINK_HEALTH = { up: "healthy", suspect: "degraded", down: "failing", unknown: "idle" };
+const PROOF_HEALTH = { failed: "failing", overdue: "degraded", unproven: "idle", proven: "healthy", idle: "idle" };
 const SECURITY = { mtls: ["healthy", "mTLS"], tunnel: ["idle", "tunnel"], plain: ["degraded", "plain"] };
 
 const form = byId("drill");
@@ -103,7 +104,19 @@ function showLinks({ clusters, links, has_matrix }) {
   show("links", table([["From, to"], ...names.map((name) => [name])], rows));
 }
 
+function showProofs(proofs) {
+  if (proofs.unavailable) return show("proofs", note(proofs.unavailable));
+  if (!proofs.rows.length) return show("proofs", note(byId("filter").value ? "No export matches the filter." : "No service is exported."));
+  const rows = proofs.rows.map(({ service, cluster, state, why, proven_at, failover_ms, real_calls }) => {
+    const figures = [duration(failover_ms), real_calls == null ? "–" : digits(real_calls)].map((text) => cell(text, "number"));
+    return element("tr", {}, cell(mark(PROOF_HEALTH[state], state)), cell(service), cell(cluster), cell(proven_at ?? "never"), figures, cell(why, "whole"));
+  });
+  const columns = [["State", "narrow"], ["Service"], ["Cluster"], ["Last proof"], ["Failover", "number tight"], ["Real calls", "number tight"], ["Gap", "wide"]];
+  show("proofs", table(columns, rows), more(proofs));
+}
+
 function showRisks(risks) {
+  showProofs(risks.proofs ?? risks);
   show("refusals", (risks.refusals ?? []).map((text) => element("li", {}, `${text}. Add pods there.`)));
   if (risks.unavailable) return show("risks", note(risks.unavailable));
   if (!risks.rows.length) return show("risks", note("The services above have another place with enough pods."));

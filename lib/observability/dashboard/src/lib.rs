@@ -15,6 +15,7 @@ mod health;
 mod history;
 mod map;
 mod picture;
+mod proofs;
 mod reasons;
 mod risks;
 mod server;
@@ -27,6 +28,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tombolo_observability::report::Report;
 
+pub use proofs::{ProofItem, ProofState};
 pub use risks::RiskItem;
 pub use server::Page;
 
@@ -39,13 +41,22 @@ pub struct Answer {
     pub report: Result<Report, String>,
 }
 
+/// What only the brokers know. Each error is a sentence for the user.
+#[derive(Debug, Clone)]
+pub struct Readiness {
+    /// What the loss of each cluster would mean, by cluster.
+    pub risks: Result<Vec<RiskItem>, String>,
+    /// The last proof of each export.
+    pub proofs: Result<Vec<ProofItem>, String>,
+}
+
 /// The clusterset that the page shows.
 pub trait Clusterset: Send + Sync + Debug {
     /// Asks all processes.
     fn reports(&self) -> BoxFuture<'_, Vec<Answer>>;
 
-    /// What the loss of each cluster would mean, by cluster. The error is a sentence for the user.
-    fn risks(&self) -> BoxFuture<'_, Result<Vec<RiskItem>, String>>;
+    /// Asks the brokers.
+    fn readiness(&self) -> BoxFuture<'_, Readiness>;
 
     /// The warnings about clusters that refuse calls at their limit. None are known without the brokers.
     fn refusals(&self) -> BoxFuture<'_, Vec<String>> {

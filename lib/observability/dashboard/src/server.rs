@@ -21,8 +21,7 @@ use crate::charts::Charts;
 use crate::drill::{self, Drills};
 use crate::history::History;
 use crate::picture::{PageQuery, picture};
-use crate::risks::{self, RiskItem};
-use crate::{Clusterset, guard};
+use crate::{Clusterset, Readiness, guard, proofs, risks};
 
 /// Largest body of a request, bytes: a few names.
 const BODY_MAX: usize = 4 << 10;
@@ -60,7 +59,7 @@ struct Shared {
 #[derive(Debug)]
 struct KnownRisks {
     at: Instant,
-    items: Result<Vec<RiskItem>, String>,
+    readiness: Readiness,
     refusals: Vec<String>,
 }
 
@@ -219,15 +218,19 @@ impl Shared {
         {
             Some(known) => known,
             None => KnownRisks {
-                items: self.clusterset.risks().await,
+                readiness: self.clusterset.readiness().await,
                 refusals: self.clusterset.refusals().await,
                 at: Instant::now(),
             },
         };
 
         let known = last.insert(known);
-        let mut answer = match &known.items {
+        let mut answer = match &known.readiness.risks {
             Ok(items) => risks::rows(items, &wanted.filter),
+            Err(reason) => json!({ "unavailable": reason }),
+        };
+        answer["proofs"] = match &known.readiness.proofs {
+            Ok(items) => proofs::rows(items, &wanted.filter),
             Err(reason) => json!({ "unavailable": reason }),
         };
         answer["refusals"] = json!(known.refusals);

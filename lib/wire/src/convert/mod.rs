@@ -9,6 +9,7 @@ mod capacity;
 pub mod compat;
 mod drain;
 mod drill;
+mod drill_history;
 mod edges;
 mod egress;
 mod endpoints;

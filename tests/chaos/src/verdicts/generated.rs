@@ -220,8 +220,12 @@ impl<'a> Stage<'a> {
     }
 
     async fn drill(&self, kind: &str) -> Result<(Report, Range<Instant>)> {
+        // A healthy drill must pass although it is judged all the time. Any other one must last until the counts are complete.
+        let is_healthy =
+            self.plan.breakage.is_none() && self.plan.restriction.is_none() && !self.plan.is_rescue;
+        let option = if is_healthy { " --stop-on-harm" } else { "" };
         let words = format!(
-            "drill run --kind {kind} --target {} {PHASES} --rate {DRILL_RATE}",
+            "drill run --kind {kind} --target {} {PHASES} --rate {DRILL_RATE}{option}",
             WEST.name
         );
         let report = self.lab.run(&words).await?;

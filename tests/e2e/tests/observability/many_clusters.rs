@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use serde_json::json;
-use tombolo_dashboard::{Answer, Clusterset, Page, RiskItem};
+use tombolo_dashboard::{Answer, Clusterset, Page, Readiness, RiskItem};
 use tombolo_observability::report::Report;
 
 use super::browser::Browser;
@@ -57,14 +57,17 @@ impl Clusterset for MadeUp {
         Box::pin(std::future::ready(answers.collect()))
     }
 
-    fn risks(&self) -> BoxFuture<'_, Result<Vec<RiskItem>, String>> {
+    fn readiness(&self) -> BoxFuture<'_, Readiness> {
         let items = (0..self.clusters).map(|at| RiskItem {
             cluster: name(at),
             service: MARKUP.to_owned(),
             risk: "too few pods",
             why: "the others can replace 1 of its 6 pods".to_owned(),
         });
-        Box::pin(std::future::ready(Ok(items.collect())))
+        Box::pin(std::future::ready(Readiness {
+            risks: Ok(items.collect()),
+            proofs: Err("The brokers are too old.".to_owned()),
+        }))
     }
 
     fn window(&self) -> Duration {

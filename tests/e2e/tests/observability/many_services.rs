@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use serde_json::{Map, Value, json};
-use tombolo_dashboard::{Answer, Clusterset, Page, RiskItem};
+use tombolo_dashboard::{Answer, Clusterset, Page, ProofItem, ProofState, Readiness, RiskItem};
 use tombolo_observability::report::Report;
 
 use super::browser::Browser;
@@ -86,6 +86,30 @@ impl MadeUp {
     }
 }
 
+const MARKUP: &str = "<img src=x onerror=alert(1)>";
+
+fn proof(at: usize, cluster: &str) -> ProofItem {
+    let (state, why) = match at {
+        FAILING if cluster == CLUSTERS[0] => (
+            ProofState::Failed,
+            format!("failed on 2027-03-02 09:00 UTC: {MARKUP}"),
+        ),
+        UNREADY => (ProofState::Overdue, "no drill for 41d".to_owned()),
+        _ => (ProofState::Proven, String::new()),
+    };
+
+    ProofItem {
+        service: name(at),
+        cluster: cluster.to_owned(),
+        state,
+        why,
+        proven_at: Some("2027-02-18 09:00 UTC".to_owned()),
+        kind: Some("service-down"),
+        failover_ms: Some(20),
+        real_calls: Some(8_900),
+    }
+}
+
 impl Clusterset for MadeUp {
     fn reports(&self) -> BoxFuture<'_, Vec<Answer>> {
         let answers = (0..CLUSTERS.len()).map(|from| Answer {
@@ -95,14 +119,19 @@ impl Clusterset for MadeUp {
         Box::pin(std::future::ready(answers.collect()))
     }
 
-    fn risks(&self) -> BoxFuture<'_, Result<Vec<RiskItem>, String>> {
+    fn readiness(&self) -> BoxFuture<'_, Readiness> {
         let item = RiskItem {
             cluster: CLUSTERS[0].to_owned(),
             service: name(0),
             risk: "too few pods",
             why: LONG_REASON.to_owned(),
         };
-        Box::pin(std::future::ready(Ok(vec![item])))
+        let proofs = (0..SERVICES).flat_map(|at| CLUSTERS[..2].iter().map(move |cluster| proof(at, cluster)));
+
+        Box::pin(std::future::ready(Readiness {
+            risks: Ok(vec![item]),
+            proofs: Ok(proofs.collect()),
+        }))
     }
 
     fn window(&self) -> Duration {
@@ -130,6 +159,7 @@ fn the_graph_has_one_edge_for_each_caller_and_service() {
         &format!("No pod is ready in {}. {}", CLUSTERS[0], name(UNREADY)),
     );
     browser.wait_for("#risks", LONG_REASON);
+    browser.wait_for("#proofs tbody tr:first-child", MARKUP);
     let counts =
         browser.run("return ['.node', '.edge'].map((kind) => document.querySelectorAll(kind).length)");
     assert_eq!(counts, json!([SERVICES, calls().count()]));

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tombolo_test_support::{Clusterset, Running, dig, repository, within};
 
 use crate::client::{curl, imported, listener, wait_for, with_traffic};
+use crate::scheduled_drills::Stage;
 use crate::shop::Shop;
 use crate::{AKS, EKS};
 
@@ -18,13 +19,15 @@ const PROMETHEUS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 10,
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
-/// These need Kubernetes, an overflow or a refusal. The tests in real clusters and of outages read them.
-const TESTED_ELSEWHERE: [&str; 8] = [
+/// These need Kubernetes, a drill, an overflow or a refusal. The tests in real clusters, of drills and of outages read them.
+const TESTED_ELSEWHERE: [&str; 10] = [
     "tombolo_agent_kubernetes_missing_replicas",
     "tombolo_agent_kubernetes_names_resolve",
     "tombolo_agent_kubernetes_policy_unenforced",
     "tombolo_agent_kubernetes_sidecar_lags",
     "tombolo_agent_overflow_calls_total",
+    "tombolo_broker_drill_failed",
+    "tombolo_broker_drill_last_passed_timestamp_seconds",
     "tombolo_gateway_refusing_targets",
     "tombolo_remote_calls_refused_total",
     "tombolo_sidecar_refusing_targets",
@@ -101,6 +104,24 @@ fn queries_have_results() {
         each_metric_of_the_alerts_exists();
     });
     assert_eq!(shop.clusterset.stop(), 0);
+}
+
+#[test]
+#[ignore = "needs Prometheus; `make integrations` runs it"]
+fn a_failed_drill_raises_its_alerts() {
+    let stage = Stage::start(Clusterset::prepared(), 2, &[]);
+    let _prometheus = start(&stage.clusterset);
+    stage.servers[1].answer_with(503);
+    assert_eq!(stage.drill("--scheduled --http-get=/ --duration=3s").0, 1);
+
+    for (name, state) in [
+        ("TomboloDrillFailed", "firing"),
+        ("TomboloFailoverUnproven", "pending"),
+    ] {
+        let alerts =
+            format!(r#"count(ALERTS{{alertname="{name}", alertstate="{state}", service="shop/basket"}})"#);
+        within(DEADLINE, name, || expect(&alerts, |count| count == 1.0));
+    }
 }
 
 pub(super) fn start(clusterset: &Clusterset) -> Running {

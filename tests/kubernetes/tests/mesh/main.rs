@@ -24,6 +24,7 @@ mod outage;
 mod pools;
 mod production;
 mod recorded;
+mod scheduled_drills;
 mod sidecars;
 mod standby;
 mod verdicts;

@@ -28,6 +28,11 @@ pub(super) fn name(id: u64) -> String {
     format!("{}-0", brokers::name(id))
 }
 
+/// None if `pod` is not that of a broker.
+pub(super) fn id(pod: &Pod) -> Option<u64> {
+    brokers::broker_id(pod.name_any().strip_suffix("-0")?)
+}
+
 pub(super) async fn find(cluster: &Cluster, own_namespace: &str, id: u64) -> Result<Option<Pod>, Error> {
     let name = name(id);
     let found = Api::<Pod>::namespaced(cluster.client(), own_namespace)

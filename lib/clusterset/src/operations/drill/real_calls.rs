@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use super::{DrillId, DrillVerdict};
+use super::{Drill, DrillId, DrillVerdict};
 use crate::model::name::ClusterId;
 use crate::model::share::Share;
-use crate::operations::evidence::{Budgets, Move, Tally, harm};
+use crate::operations::evidence::{Budgets, CallerCount, Count, Move, Tally, harm};
+
+/// [`harm_so_far`] expects so many times the usual running calls. The baseline misses its slowest calls, and moved calls go further.
+const RUNNING_FACTOR: u64 = 2;
 
 /// The real calls of one drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,12 +95,58 @@ pub fn judge_real_calls(
     }
 }
 
+/// Why the failure of a running `drill` must end now.
+///
+/// Errors often return sooner than answers, so the first counts of a healthy service look bad. The calls that probably still run
+/// therefore count as successes. For example, a service gets 100 calls a second and needs a second for each. Then 200 are added.
+#[must_use]
+pub fn harm_so_far(drill: &Drill, calls: &DrillCalls, latency_budget: Option<Duration>) -> Option<String> {
+    let baseline_ms = u64::try_from(drill.baseline.as_millis()).unwrap_or(u64::MAX);
+    let add_running = |now: &mut Count, before: Option<Count>| {
+        let before = before.unwrap_or_default();
+        let busy_ms = before.calls.saturating_mul(before.latency.mean_ms().unwrap_or(0));
+        let running = busy_ms.saturating_mul(RUNNING_FACTOR) / baseline_ms.max(1);
+        now.calls = now.calls.saturating_add(running);
+    };
+
+    let mut hopeful = calls.clone();
+    let Tally {
+        services,
+        servers,
+        callers,
+        ..
+    } = &mut hopeful.failure;
+    for (service, all) in services {
+        let each = servers
+            .get_mut(service)
+            .into_iter()
+            .flat_map(|each| each.values_mut());
+        for count in each.chain([all]) {
+            add_running(count, calls.baseline.services.get(service).copied());
+        }
+    }
+    for (caller, count) in callers {
+        let before = calls.baseline.callers.get(caller);
+        add_running(&mut count.elsewhere, before.map(CallerCount::all));
+    }
+
+    let harm_in = |calls| match judge_real_calls(DrillVerdict::Passed, calls, &drill.target, latency_budget) {
+        DrillVerdict::Failed { why } => Some(why),
+        DrillVerdict::Passed | DrillVerdict::Inconclusive { .. } => None,
+    };
+    harm_in(&hopeful).and_then(|_| harm_in(calls))
+}
+
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::super::{DrillKind, Phase};
     use super::*;
-    use crate::fixtures::{id, key};
+    use crate::fixtures::{drill, id, key};
     use crate::model::call_result::CallClass;
-    use crate::operations::evidence::{Count, CountedCall, Tally};
+    use crate::operations::evidence::{CountedCall, Latency};
 
     fn tally(outcome: CallClass) -> Tally {
         let mut tally = Tally::default();
@@ -110,6 +159,100 @@ mod tests {
             });
         }
         tally
+    }
+
+    /// Some of the calls fail at once, and the others take a while.
+    #[derive(Debug, Clone, Copy)]
+    struct Service {
+        rate: u32,
+        latency_ms: u64,
+        /// The share of errors before the failure, and during it.
+        errors: [f64; 2],
+    }
+
+    /// How long a failure of 20 s has lasted when it is stopped, and whether its calls would have failed the drill at its end.
+    fn run(service: Service, seed: u64) -> (Option<Duration>, bool) {
+        let drill = Drill {
+            baseline: Duration::from_secs(3),
+            duration: Duration::from_secs(20),
+            ..drill(DrillKind::ServiceDown, "shop/web", "east")
+        };
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let mut ends = Vec::from_iter((0..23 * service.rate).map(|number| {
+            let began = Duration::from_secs(number.into()) / service.rate;
+            let fails = rng.random_bool(service.errors[usize::from(began >= drill.baseline)]);
+            let wait = Duration::from_millis(if fails { 1 } else { service.latency_ms });
+            (began + wait, wait, fails)
+        }));
+        ends.sort();
+
+        let mut calls = DrillCalls::new(drill.id);
+        let mut next_look = drill.baseline;
+        let mut stopped = None;
+        for (ended, wait, fails) in ends {
+            if ended >= next_look {
+                next_look += Duration::from_millis(500);
+                stopped = stopped.or(harm_so_far(&drill, &calls, None).map(|_| ended - drill.baseline));
+            }
+
+            let (tally, server) = match drill.phase_of(ended - wait, ended) {
+                Some(Phase::Baseline) => (&mut calls.baseline, id("east")),
+                Some(Phase::Failure) => (&mut calls.failure, id("west")),
+                Some(Phase::Transition) | None => continue,
+            };
+            let success = Count {
+                latency: Latency::one(wait, Duration::ZERO),
+                ..Count::one(CallClass::Success)
+            };
+            let call = CountedCall {
+                service: Some(&drill.service),
+                served_by: Some(&server),
+                is_request: true,
+                count: if fails {
+                    Count::one(CallClass::Failure)
+                } else {
+                    success
+                },
+            };
+            tally.count(call);
+            tally.count_caller(call, &"shop/client".into(), &drill.target);
+        }
+
+        let verdict = judge_real_calls(DrillVerdict::Passed, &calls, &drill.target, None);
+        (stopped, verdict != DrillVerdict::Passed)
+    }
+
+    fn services(errors: [f64; 2]) -> impl Iterator<Item = Service> {
+        let sizes = [(20, 10), (20, 700), (200, 10), (200, 700)];
+        sizes.into_iter().map(move |(rate, latency_ms)| Service {
+            rate,
+            latency_ms,
+            errors,
+        })
+    }
+
+    #[test]
+    fn judging_all_the_time_stops_no_healthy_drill_that_would_pass() {
+        for service in [0.02, 0.3].into_iter().flat_map(|share| services([share; 2])) {
+            for seed in 0..10 {
+                let (stopped, has_failed) = run(service, seed);
+                assert!(
+                    stopped.is_none() || has_failed,
+                    "{service:?}, seed {seed}: {stopped:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_broken_standby_is_noticed_within_three_seconds() {
+        for service in services([0.02, 1.0]) {
+            let (stopped, _) = run(service, 1);
+            assert!(
+                stopped.is_some_and(|after| after < Duration::from_secs(3)),
+                "{service:?}: {stopped:?}"
+            );
+        }
     }
 
     #[test]

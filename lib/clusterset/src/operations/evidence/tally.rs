@@ -75,7 +75,7 @@ pub struct StepTally {
 }
 
 impl CallerCount {
-    pub(super) fn all(&self) -> Count {
+    pub(crate) fn all(&self) -> Count {
         let mut all = self.at_target;
         all.add(self.elsewhere);
         all.add(self.unplaced);

@@ -250,6 +250,7 @@ impl Group {
             } => Command::StartDrill {
                 drill: Box::new(Drill::try_from(&world::drill(target, from, service)).expect("a drill")),
                 force,
+                starter: None,
             },
             Request::StopDrill { back } => Command::StopDrill {
                 id: DrillId(index.saturating_sub(back.into())),
