@@ -152,8 +152,8 @@ impl Built {
             own => Parameters::read(own, Some(namespace), objects, &mut self.wanted),
         };
         let parameters = parameters.map(|mut parameters| {
-            // Only sidecars of this cluster call it.
-            if class == EGRESS_CLASS {
+            // Only sidecars of this cluster call an egress gateway.
+            if class == EGRESS_CLASS || review.is_cluster_only {
                 parameters.service.kind = ServiceType::ClusterIp;
             }
             parameters

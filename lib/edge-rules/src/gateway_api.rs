@@ -152,7 +152,15 @@ fn gateway<'d>(
     if let Some(class) = context.index.get(class(document)) {
         references.uses(class);
     }
-    match document.spec::<Spec>() {
+
+    let spec = document
+        .spec::<Spec>()
+        .map_err(|problem| Fault::new("Invalid", problem));
+    let spec = spec.and_then(|spec| {
+        review.is_cluster_only = is_cluster_only(&document.value()["spec"]["addresses"])?;
+        Ok(spec)
+    });
+    match spec {
         Ok(spec) if document.is_egress_gateway() => {
             egress::build(&mut gateway, &mut review, document, &spec.listeners, &references);
         }
@@ -165,13 +173,32 @@ fn gateway<'d>(
             &references,
             attachments,
         ),
-        Err(problem) => {
-            review.refusal = Some(Fault::new("Invalid", problem.as_str()));
-            gateway.note(problem);
+        Err(fault) => {
+            gateway.note(fault.text.clone());
+            review.refusal = Some(fault);
         }
     }
     references.finish(&mut review);
     Some((gateway, review))
+}
+
+/// Whether the `addresses` of a Gateway must be reachable only in its cluster. No scope may replace another one (GEP-5093), and a
+/// Gateway has only one Service.
+fn is_cluster_only(addresses: &Value) -> Result<bool, Fault> {
+    let all = addresses.as_array().into_iter().flatten();
+    let scopes = BTreeSet::from_iter(all.map(|one| match &one["routability"] {
+        Value::Null => Some(""),
+        scope => scope.as_str(),
+    }));
+
+    match Vec::from_iter(scopes)[..] {
+        [] | [Some("")] => Ok(false),
+        [Some("Cluster")] => Ok(true),
+        _ => Err(Fault::new(
+            "UnsupportedAddress",
+            "spec.addresses must have `routability: Cluster` in all entries, or no routability; annotations of the Service make other scopes",
+        )),
+    }
 }
 
 fn build<'d>(

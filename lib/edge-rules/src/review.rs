@@ -31,6 +31,8 @@ pub struct Review {
     pub refusal: Option<Fault>,
     /// Why its certificate for backends cannot be used.
     pub unresolved: Option<Fault>,
+    /// Whether its addresses have `routability: Cluster`.
+    pub is_cluster_only: bool,
     /// Whether a check of clients lets all of them in.
     pub accepts_any_client: bool,
     /// Its listeners, then those of its ListenerSets.

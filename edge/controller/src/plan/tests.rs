@@ -220,6 +220,35 @@ fn a_mistake_in_the_parameters_keeps_the_address_but_another_class_ends_the_pods
 }
 
 #[test]
+fn an_address_has_the_routability_that_it_asks_for() {
+    let table = [
+        ("{type: IPAddress}", Some("LoadBalancer")),
+        ("{routability: Cluster}", Some("ClusterIP")),
+        ("{routability: Cluster}, {type: IPAddress}", None),
+        ("{routability: example.com/Campus}", None),
+    ];
+
+    for (addresses, expected) in table {
+        let mut cluster = Cluster::new();
+        cluster.gateway(&format!("addresses: [{addresses}]"));
+        cluster.settle();
+
+        let service = cluster.get(SERVICE, "shop/door-tombolo");
+        let accepted = &cluster.get(GATEWAY, "shop/door").unwrap()["status"]["conditions"][0];
+        assert_eq!(
+            service.and_then(|one| one["spec"]["type"].as_str()),
+            expected,
+            "{addresses}"
+        );
+        assert_eq!(
+            accepted["reason"] == "UnsupportedAddress",
+            expected.is_none(),
+            "{accepted}"
+        );
+    }
+}
+
+#[test]
 fn pods_get_only_the_secrets_that_their_gateway_may_use() {
     let mut cluster = Cluster::new();
     for name in ["shop/own", "shop/unnamed", "bank/granted", "bank/private"] {

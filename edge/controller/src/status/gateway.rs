@@ -121,10 +121,14 @@ pub(super) fn of_gateway(
         Condition::unless(PROGRAMMED, progress.delay.as_ref()),
         Condition::unless(RESOLVED, review.unresolved.as_ref()),
     ];
-    let addresses = progress
-        .addresses
-        .iter()
-        .map(|(kind, value)| json!({ "type": kind, "value": value }));
+    let addresses = progress.addresses.iter().map(|(kind, value)| {
+        let mut address = json!({ "type": kind, "value": value });
+        // Older definitions of Gateway API lack this field.
+        if review.is_cluster_only {
+            address["routability"] = "Cluster".into();
+        }
+        address
+    });
     let sets = review
         .sets
         .iter()
