@@ -18,9 +18,21 @@ pub struct GradualFailback(Stage);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Serving { ready: usize, peak: usize, peak_ms: u64 },
+    Serving(Size),
     Away { earlier: Option<usize>, since_ms: u64 },
     Returning { earlier: usize, since_ms: u64 },
+}
+
+/// The pods of a cluster that serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Size {
+    ready: usize,
+    /// Its pods before the present decline, and when that began.
+    peak: usize,
+    peak_ms: u64,
+    /// Its pods before the last rise, and when that happened.
+    before_rise: usize,
+    rise_ms: u64,
 }
 
 /// What a new agent needs to continue a [`GradualFailback`].
@@ -82,11 +94,7 @@ impl GradualFailback {
     #[must_use]
     pub fn next(self, seen: Observation) -> Self {
         let Observation { ready, now_ms, .. } = seen;
-        let serving = Stage::Serving {
-            ready,
-            peak: ready,
-            peak_ms: now_ms,
-        };
+        let serving = Stage::Serving(Size::new(ready, now_ms));
         let away = |earlier| Stage::Away {
             earlier: Some(earlier),
             since_ms: now_ms,
@@ -95,23 +103,8 @@ impl GradualFailback {
         let is_smaller = |earlier: usize| 4 * ready < 3 * earlier && seen.ready_elsewhere > 0;
 
         Self(match self.0 {
-            Stage::Serving {
-                ready: before,
-                peak,
-                peak_ms,
-            } => {
-                let is_declining = peak > before && now_ms < peak_ms + DECLINE_MS;
-                let (peak, peak_ms) = if is_declining {
-                    (peak, peak_ms)
-                } else {
-                    (before, now_ms)
-                };
-                if ready == 0 {
-                    away(peak)
-                } else {
-                    Stage::Serving { ready, peak, peak_ms }
-                }
-            }
+            Stage::Serving(size) if ready == 0 => away(size.next(0, now_ms).peak),
+            Stage::Serving(size) => Stage::Serving(size.next(ready, now_ms)),
             Stage::Away { .. } if ready == 0 => self.0,
             Stage::Away { earlier, since_ms } => {
                 let guess = (now_ms >= since_ms + START_MS).then_some(seen.ready_elsewhere);
@@ -152,7 +145,7 @@ impl GradualFailback {
     #[must_use]
     pub fn earlier_pods(self) -> Option<usize> {
         match self.0 {
-            Stage::Serving { .. } => None,
+            Stage::Serving(_) => None,
             Stage::Away { earlier, .. } => earlier,
             Stage::Returning { earlier, .. } => Some(earlier),
         }
@@ -161,8 +154,38 @@ impl GradualFailback {
     fn returned_ms(self) -> Option<u64> {
         match self.0 {
             Stage::Returning { since_ms, .. } => Some(since_ms),
-            Stage::Serving { .. } | Stage::Away { .. } => None,
+            Stage::Serving(_) | Stage::Away { .. } => None,
         }
+    }
+}
+
+impl Size {
+    fn new(ready: usize, now_ms: u64) -> Self {
+        Self {
+            ready,
+            peak: ready,
+            peak_ms: now_ms,
+            before_rise: 0,
+            rise_ms: now_ms,
+        }
+    }
+
+    fn next(mut self, ready: usize, now_ms: u64) -> Self {
+        let is_declining = self.peak > self.ready && now_ms < self.peak_ms + DECLINE_MS;
+        if !is_declining {
+            (self.peak, self.peak_ms) = (self.ready, now_ms);
+        }
+
+        // A rollout adds a pod and soon removes one. In a small cluster, that pod would look like a lost half or third.
+        let is_surge = ready > 0 && self.peak == ready + 1 && self.before_rise == ready;
+        if is_surge && now_ms < self.rise_ms + DECLINE_MS {
+            self.peak = ready;
+        }
+
+        if ready > self.ready {
+            (self.before_rise, self.rise_ms) = (self.ready, now_ms);
+        }
+        Self { ready, ..self }
     }
 }
 
@@ -198,6 +221,31 @@ mod tests {
             (&[(0, 10), (5, 1), (900, 0), (910, 1)], None),
             (&[(0, 0), (5, 1)], None),
             (&[(0, 0), (60, 1)], Some(0)),
+        ];
+        for (changes, expected) in table {
+            assert_eq!(percent(changes, false), expected, "{changes:?}");
+        }
+    }
+
+    #[test]
+    fn the_surge_of_a_rollout_is_no_part_of_the_earlier_size() {
+        let table: [(&[(u64, usize)], _); 4] = [
+            (&[(0, 1), (900, 2), (905, 1), (930, 0), (940, 1)], None),
+            (
+                &[
+                    (0, 2),
+                    (900, 3),
+                    (905, 2),
+                    (910, 3),
+                    (915, 2),
+                    (930, 1),
+                    (931, 0),
+                    (940, 2),
+                ],
+                None,
+            ),
+            (&[(0, 2), (900, 3), (905, 2), (930, 0), (940, 1)], Some(0)),
+            (&[(0, 1), (100, 2), (900, 1), (901, 0), (940, 1)], Some(0)),
         ];
         for (changes, expected) in table {
             assert_eq!(percent(changes, false), expected, "{changes:?}");
