@@ -8,6 +8,7 @@ mod platform;
 mod properties;
 mod ranges;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -220,7 +221,17 @@ pub fn brokers(answers: &[BrokerResult]) -> Finding {
         .filter_map(|answer| Some(format!("\n    {}: {}", answer.broker, answer.error.as_ref()?)))
         .collect();
     let reached = answers.len() - failed.len();
-    let remedy = "allow connections from the cluster to the API port of the brokers (firewall, NAT, egress NetworkPolicy). If the brokers run in this cluster, their --source-range must include the range of its pods";
+    let is_loopback = |answer: &BrokerResult| {
+        answer
+            .broker
+            .parse()
+            .is_ok_and(|address: SocketAddr| address.ip().is_loopback())
+    };
+    let remedy = if !answers.is_empty() && answers.iter().all(is_loopback) {
+        "a pod cannot reach a loopback address of another machine; give the brokers an address that the cluster reaches"
+    } else {
+        "allow connections from the cluster to the API port of the brokers (firewall, NAT, egress NetworkPolicy). If the brokers run in this cluster, their --source-range must include the range of its pods"
+    };
     let detail = format!(
         "{reached} of {} are reachable from the cluster{}",
         answers.len(),
@@ -318,6 +329,9 @@ mod tests {
             assert_eq!(brokers(&answers).verdict, expected, "{answers:?}");
         }
         assert!(brokers(&[down]).detail.contains("192.0.2.2:7400: timed out"));
+
+        let local = brokers(&[answer("127.0.0.1:7400", Some("refused"))]);
+        assert!(format!("{local:?}").contains("loopback"), "{local:?}");
     }
 
     #[test]
