@@ -30,7 +30,7 @@ const GAUGES: [Gauge; 2] = [
     Gauge {
         name: "tombolo_broker_drill_failed",
         help: "1 if a drill has failed, and none has passed since",
-        value: |standing| standing.failure().is_some().into(),
+        value: |standing| standing.failure.is_some().into(),
     },
 ];
 
@@ -45,6 +45,17 @@ fn encode(state: &State, now_ms: u64, encoder: &mut DescriptorEncoder<'_>) -> fm
     let mut standings = standings(&state.drills.history);
     standings
         .retain(|_, standing| standing.last.is_recent(now_ms) && state.has_subject_of(&standing.last.drill));
+    for ((service, ..), standing) in &mut standings {
+        let stored = state
+            .exports
+            .get(*service)
+            .into_iter()
+            .flat_map(|all| all.values());
+        let exports = Vec::from_iter(stored.map(|stored| &stored.export));
+        standing
+            .failure
+            .take_if(|failed| !failed.drill.can_be_repeated(&exports));
+    }
 
     for gauge in GAUGES {
         let mut metric = encoder.encode_descriptor(gauge.name, gauge.help, None, MetricType::Gauge)?;

@@ -1,6 +1,10 @@
 //! Keeps the records of past drills.
 
-use tombolo_clusterset::operations::drill::history::{DrillRecord, RecordedResult, are_decisive};
+use std::collections::BTreeMap;
+
+use tombolo_clusterset::operations::drill::history::{
+    DrillRecord, RecordedResult, are_decisive, mark_repairs,
+};
 use tombolo_clusterset::{Drill, DrillId};
 
 use super::{Entry, Refusal, State, Verdict};
@@ -11,8 +15,9 @@ impl State {
     /// Whether the export that `drill` has tested still exists.
     #[must_use]
     pub fn has_subject_of(&self, drill: &Drill) -> bool {
-        let exporters = self.exports.get(&drill.service);
-        exporters.is_some_and(|all| drill.can_be_repeated(all.keys()))
+        let has_export =
+            |all: &BTreeMap<_, _>| all.contains_key(&drill.target) || !drill.takes_away(&drill.service);
+        self.exports.get(&drill.service).is_some_and(has_export)
     }
 }
 
@@ -36,17 +41,19 @@ impl Entry<'_> {
         }
     }
 
-    /// A drill gets one result. The same one may be repeated.
+    /// A drill gets one outcome. Its figures may follow later.
     pub(super) fn judge_drill(&mut self, id: DrillId, result: RecordedResult) -> Verdict {
+        let history = &mut self.state.drills.history;
         // Ids can repeat after a restore.
-        let mut newest_first = self.state.drills.history.iter_mut().rev();
-        let record = newest_first.find(|record| record.drill.id == id);
-        let record = record.ok_or(Refusal::DrillUnrecorded(id.0))?;
+        let at = history.iter().rposition(|record| record.drill.id == id);
+        let (earlier, rest) = history.split_at_mut(at.ok_or(Refusal::DrillUnrecorded(id.0))?);
+        let record = &mut rest[0];
 
-        if record.result.as_ref().is_some_and(|known| *known != result) {
+        if record.outcome().is_some_and(|known| known != result.outcome) {
             return Err(Refusal::DrillJudged(id.0));
         }
         record.result = Some(result);
+        mark_repairs(earlier, record);
         Ok(Reply::Done)
     }
 }

@@ -94,12 +94,7 @@ impl Entry<'_> {
         let id = DrillId(self.index);
         drill.id = id;
         if let Some(starter) = starter {
-            self.record_drill(DrillRecord {
-                drill: drill.clone(),
-                unix_ms: 0,
-                starter,
-                result: None,
-            });
+            self.record_drill(DrillRecord::new(drill.clone(), starter));
         }
 
         let expires_ms = self.state.clock_ms.saturating_add(millis(drill.total()));

@@ -35,6 +35,7 @@ fn skip() -> DrillRecord {
             Outcome::Skipped,
             "west is drained".to_owned(),
         )),
+        is_repaired: false,
     }
 }
 

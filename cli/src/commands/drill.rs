@@ -4,6 +4,7 @@ mod audit_report;
 mod description;
 mod dns_watch;
 mod fault_result;
+mod guard;
 mod history;
 mod html_report;
 mod names;
@@ -20,12 +21,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tombolo_clusterset::model::share::Share;
 use tombolo_clusterset::operations::drill::history::{Outcome, RecordedResult};
-use tombolo_clusterset::operations::drill::{Callers, HttpFault, Processes};
+use tombolo_clusterset::operations::drill::{Callers, DrillVerdict, HttpFault, Processes};
 use tombolo_clusterset::{ClusterId, Drill, DrillKind, ServiceKey};
+use tombolo_daemon::address::HostPort;
 use tombolo_wire::v1;
 use tombolo_wire::v1::operator_client::OperatorClient;
 use tonic::transport::Channel;
@@ -137,11 +141,22 @@ async fn stop(target: &Target, connector: &BrokerConnector, drill: &Drill) -> Re
         let released = control::ask(&Layout::new(&target.data_dir).root, &Request::Release).await;
         released.context("cannot restart the killed processes now; `tombolo up` restarts them when the failure time is over")?;
     }
-    let stopped = async || {
-        let mut client = connector.connect().await?;
+    // All brokers are asked at once, so that a hanging one does not prolong the failure.
+    let stop_at = async |broker: &HostPort| {
+        let mut client = connector.for_broker(broker.clone()).connect().await?;
         let request = v1::StopDrillRequest { drill: drill.id.0 };
         let stopped = client.stop_drill(request).await;
         stopped.map(drop).map_err(|status| status_error(&status))
+    };
+    let stopped = async || {
+        let mut answers = FuturesUnordered::from_iter(connector.brokers.iter().map(stop_at));
+        let mut last = Err(anyhow::anyhow!("no broker is known"));
+        while last.is_err()
+            && let Some(answer) = answers.next().await
+        {
+            last = answer;
+        }
+        last
     };
     let until = Instant::now() + RESTART_TIMEOUT;
     loop {
@@ -291,57 +306,76 @@ impl Session<'_> {
             view,
             ..
         } = *self;
-        let mut harm = None;
+        let mut stopped_as = None;
         let observed = tokio::select! {
             observations = observe::run(target, connector, view, drill) => observations,
-            Err(error) = self.stop_on_harm(drill, &mut harm) => Err(error),
+            Err(error) = self.guard(drill, &mut stopped_as) => Err(error),
             () = interrupted() => Err(anyhow::anyhow!("interrupted")),
         };
         let error = match observed {
-            Ok(observations) => return Ok(Observations { harm, ..observations }),
+            Ok(observations) => {
+                return Ok(Observations {
+                    stopped_as,
+                    ..observations
+                });
+            }
             Err(error) => error,
         };
 
         // The drill would end on its own, but the failure should not last longer than necessary.
-        let error = match stop(target, connector, drill).await {
+        let (stopped, ()) = tokio::join!(
+            stop(target, connector, drill),
+            self.record_harm(drill, stopped_as.as_ref())
+        );
+        Err(match stopped {
             Ok(()) => error.context(format!("drill {} is stopped", drill.id.0)),
             Err(other) => error.context(format!(
                 "drill {} could not be stopped, but ends on its own: {other:#}",
                 drill.id.0
             )),
-        };
-        // Harm that was seen must not be repeated.
-        if let Some(why) = harm
-            && let Err(other) = self
-                .record(drill, &RecordedResult::new(Outcome::Failed, why))
-                .await
-        {
-            warn(&format!("{other:#}"));
-        }
-        Err(error)
+        })
     }
 
-    /// Ends the failure when real calls get worse, if the options ask for that. `harm` then gets the reason.
-    async fn stop_on_harm(&self, drill: &Drill, harm: &mut Option<String>) -> Result<()> {
+    /// Ends the failure when real calls get worse, if the options ask for that. `stopped_as` then gets the verdict.
+    async fn guard(&self, drill: &Drill, stopped_as: &mut Option<DrillVerdict>) -> Result<()> {
         if !self.args.scheduled && !self.args.stop_on_harm {
             return Ok(());
         }
         let began = Instant::now();
-        let Some(why) =
-            real_calls::await_harm(self.connector, self.view, drill, self.args.latency_budget).await
+        let Some(mut verdict) =
+            guard::await_reason_to_stop(self.connector, self.view, drill, self.args).await
         else {
             return Ok(());
         };
 
-        let seconds = began.elapsed().as_secs_f64();
-        eprint_line(&format!(
-            "{seconds:6.1}s  real calls got worse; the failure ends now"
-        ));
-        *harm = Some(format!(
-            "{why}; the failure was stopped after {:.1} s",
-            seconds - drill.baseline.as_secs_f64()
-        ));
-        stop(self.target, self.connector, drill).await
+        let elapsed = began.elapsed();
+        if let DrillVerdict::Failed { why } | DrillVerdict::Inconclusive { why } = &mut verdict {
+            eprint_line(&format!(
+                "{:6.1}s  the drill ends now: {why}",
+                elapsed.as_secs_f64()
+            ));
+            let seconds = elapsed.saturating_sub(drill.baseline).as_secs_f64();
+            *why = format!("{why}; the failure was stopped after {seconds:.1} s");
+        }
+
+        let verdict = stopped_as.insert(verdict);
+        let (stopped, ()) = tokio::join!(
+            stop(self.target, self.connector, drill),
+            self.record_harm(drill, Some(verdict))
+        );
+        stopped
+    }
+
+    /// Records a failure before its figures are known, so that no other run repeats it.
+    async fn record_harm(&self, drill: &Drill, verdict: Option<&DrillVerdict>) {
+        let Some(DrillVerdict::Failed { why }) = verdict else {
+            return;
+        };
+
+        let result = RecordedResult::new(Outcome::Failed, why.clone());
+        if let Err(error) = self.record(drill, &result).await {
+            warn(&format!("{error:#}"));
+        }
     }
 
     /// Only a schedule depends on its records, so a drill by hand gets a warning instead of the error.

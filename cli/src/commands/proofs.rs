@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tombolo_clusterset::Drill;
 use tombolo_clusterset::operations::drill::history::{DrillRecord, PROOF_VALID_MS, Standing, standings};
 use tombolo_clusterset::operations::drill::schedule::serving_exports;
+use tombolo_clusterset::{Drill, Export};
 use tombolo_dashboard::{ProofItem, ProofState};
 
 use crate::finding::Finding;
@@ -27,12 +27,19 @@ pub(super) fn of(state: &BrokerRecords, records: &[DrillRecord], now_ms: u64) ->
             .map(|one| (&one.key, &one.cluster)),
     );
 
+    let services = state.services();
     let items = exports.iter().map(|export| {
         let key = (&export.key, &export.cluster);
         let standings = by_export.get(&key).map_or(&[][..], Vec::as_slice);
         let proof = newest(standings.iter().filter_map(|one| one.proof));
         let result = proof.and_then(|proof| proof.result.as_ref());
-        let (state, why) = judge(standings, proof, serving.contains(&key), now_ms);
+        let (state, why) = judge(
+            standings,
+            proof,
+            &services[&export.key],
+            serving.contains(&key),
+            now_ms,
+        );
 
         ProofItem {
             service: export.key.to_string(),
@@ -53,12 +60,17 @@ pub(super) fn of(state: &BrokerRecords, records: &[DrillRecord], now_ms: u64) ->
 fn judge(
     standings: &[Standing<'_>],
     proof: Option<&DrillRecord>,
+    exports: &[&Export],
     is_serving: bool,
     now_ms: u64,
 ) -> (ProofState, String) {
     let describe =
         |one: &DrillRecord| format!("{} on {}: {}", one.verdict(), format_time(one.unix_ms), one.why());
-    if let Some(failed) = newest(standings.iter().filter_map(Standing::failure)) {
+    if exports.len() == 1 {
+        return (ProofState::Unproven, "no other cluster exports it".to_owned());
+    }
+    let failures = standings.iter().filter_map(|one| one.failure);
+    if let Some(failed) = newest(failures.filter(|failed| failed.drill.can_be_repeated(exports))) {
         return (ProofState::Failed, describe(failed));
     }
 
@@ -86,32 +98,25 @@ fn newest<'r>(records: impl Iterator<Item = &'r DrillRecord>) -> Option<&'r Dril
 
 /// A warning for each recent failure that stands.
 pub(super) fn findings(state: &BrokerRecords, records: &[DrillRecord], now_ms: u64) -> Vec<Finding> {
-    let exporters = |drill: &Drill| {
-        let exports = state
-            .exports
-            .keys()
-            .filter(|(service, _)| *service == drill.service);
-        Vec::from_iter(exports.map(|(_, cluster)| cluster))
+    let services = state.services();
+    let can_be_repeated = |drill: &Drill| {
+        services
+            .get(&drill.service)
+            .is_some_and(|all| drill.can_be_repeated(all))
     };
     let recent = standings(records)
         .into_values()
         .filter(|one| one.last.is_recent(now_ms));
 
     recent
-        .filter_map(|standing| standing.failure())
-        .filter(|failed| failed.drill.can_be_repeated(exporters(&failed.drill)))
-        .map(|failed| {
-            Finding::warning(
-                failed.drill.service.to_string(),
-                failure(failed),
-                advice(&failed.drill),
-            )
-        })
+        .filter_map(|standing| standing.failure)
+        .filter(|failed| can_be_repeated(&failed.drill))
+        .map(|failed| Finding::warning(failed.drill.service.to_string(), failure(failed), advice(failed)))
         .collect()
 }
 
 /// What has `failed`, and why.
-pub(super) fn failure(failed: &DrillRecord) -> String {
+fn failure(failed: &DrillRecord) -> String {
     let Drill { kind, target, .. } = &failed.drill;
     let time = format_time(failed.unix_ms);
 
@@ -122,22 +127,38 @@ pub(super) fn failure(failed: &DrillRecord) -> String {
     )
 }
 
-/// How to clear the failure of `drill`.
-pub(super) fn advice(drill: &Drill) -> String {
-    let Drill {
-        kind,
-        service,
-        target,
-        ..
-    } = drill;
-    let options = if kind.properties().is_in_sidecars {
-        format!("--from {target} …")
-    } else {
-        format!("--target {target} --stop-on-harm")
-    };
+/// How to clear the failure of a drill.
+pub(super) fn advice(failed: &DrillRecord) -> String {
+    let drill = &failed.drill;
+    let mut words = vec![format!(
+        "--kind {} --service {}",
+        drill.kind.as_str(),
+        drill.service
+    )];
 
+    words.extend((drill.from != drill.target).then(|| format!("--from {}", drill.from)));
+    words.extend(drill.port.map(|port| format!("--port {port}")));
+    words.extend(
+        drill
+            .http_get
+            .iter()
+            .map(|path| format!("--http-get '{}'", path.replace('\'', "%27"))),
+    );
+    words.extend(drill.real.then(|| "--real".to_owned()));
+    words.push(if drill.kind.properties().is_in_sidecars {
+        format!("--from {} …", drill.from)
+    } else {
+        format!("--target {} --stop-on-harm", drill.target)
+    });
+
+    let had_real_calls = failed.result.as_ref().is_some_and(|result| result.real_calls > 0);
+    let when = if had_real_calls {
+        " while the service gets real calls"
+    } else {
+        ""
+    };
     format!(
-        "repair the cause, and pass `tombolo drill run --kind {} --service {service} {options}`",
-        kind.as_str()
+        "repair the cause, and pass `tombolo drill run {}`{when}",
+        words.join(" ")
     )
 }

@@ -42,12 +42,17 @@ pub(crate) struct AgentReport {
 impl Callers {
     /// Asks all brokers of `connector`. The reports have the calls of `drill`.
     pub(crate) async fn ask(connector: &BrokerConnector, drill: Option<DrillId>) -> Self {
+        Self::ask_within(connector, drill, ANSWER_TIMEOUT).await
+    }
+
+    /// The same with another time `limit` for each broker.
+    pub(crate) async fn ask_within(
+        connector: &BrokerConnector,
+        drill: Option<DrillId>,
+        limit: Duration,
+    ) -> Self {
         let asked = connector.brokers.iter().map(|broker| async {
-            let answer = timeout(
-                ANSWER_TIMEOUT,
-                ask_one(connector.for_broker(broker.clone()), drill),
-            )
-            .await;
+            let answer = timeout(limit, ask_one(connector.for_broker(broker.clone()), drill)).await;
             answer.unwrap_or_else(|_| Err(anyhow!("the brokers do not answer")))
         });
 

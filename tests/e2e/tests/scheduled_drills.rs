@@ -198,7 +198,13 @@ fn harm_ends_a_drill_which_is_not_repeated() {
 
     stage.servers[1].answer_with(200);
     stage.await_local_answers();
-    stage.passes(&format!("--target={AKS} --stop-on-harm"));
+    stage.passes(&format!("--target={AKS}"));
+    stage.await_gauges(true, true);
+
+    println!("only a drill with real calls shows the repair");
+    with_traffic(&[(listener(&stage.clusterset, AKS, "basket"), "/")], || {
+        stage.passes(&format!("--target={AKS} --stop-on-harm"));
+    });
     stage.await_gauges(true, false);
     assert!(!stage.run("status").contains("its drill"));
     stage.passes("--scheduled");
@@ -206,6 +212,7 @@ fn harm_ends_a_drill_which_is_not_repeated() {
     let expected = [
         (AKS, "failed"),
         (EKS, "skipped"),
+        (AKS, "passed"),
         (AKS, "passed"),
         (EKS, "passed"),
     ];
@@ -253,4 +260,35 @@ fn an_unsafe_drill_is_skipped_and_a_blind_one_proves_nothing() {
                 .all(|(_, answer)| answer.as_deref().ok() == Some(AKS))
     );
     assert!(stage.clusterset.json(&["drill", "show"])["drill"].is_null());
+}
+
+#[test]
+#[ignore = "needs an idle machine; `make e2e` runs it"]
+fn a_schedule_does_not_go_on_without_the_counts_of_a_caller() {
+    let stage = Stage::start(Clusterset::relocated(), 2, &[ONE_BROKER]);
+    stage
+        .clusterset
+        .kill(GKE, Some("agent"), Duration::from_secs(300));
+
+    // It is stopped while GKE still has its lease, and skipped afterwards.
+    let (code, result) = stage.drill("--scheduled --http-get=/ --duration=60s");
+    let why = result["why"].as_str().expect("a reason");
+    assert_eq!(code, 2, "{why}");
+    assert!(
+        why.contains(&format!("calls in {GKE} are unknown")) || why == format!("{GKE} has no lease"),
+        "{why}"
+    );
+    assert!(
+        result["requests_total"].as_u64() < Some(20 * 10),
+        "{}",
+        result["requests_total"]
+    );
+
+    within(HANG_LIMIT, "GKE loses its lease", || {
+        let clusters = stage.clusterset.json(&["get", "clusters"]);
+        (clusters["items"][2]["lease"] == "lost")
+            .then_some(())
+            .ok_or(clusters)
+    });
+    stage.is_skipped(&format!("{GKE} has no lease"));
 }

@@ -207,6 +207,7 @@ mod tests {
                     real_calls: 890,
                     ..RecordedResult::new(outcome, why.to_owned())
                 }),
+                is_repaired: false,
             })
         };
         (0..3_650).filter_map(record).collect()

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tombolo_clusterset::Drill;
 use tombolo_clusterset::model::app_protocol::is_http;
-use tombolo_clusterset::operations::drill::Processes;
+use tombolo_clusterset::operations::drill::{DrillVerdict, Processes};
 use tombolo_proxy::drill::plan::Schedule;
 use tombolo_wire::v1;
 
@@ -48,8 +48,8 @@ pub(super) struct Observations {
     pub(super) refusals: Refusals,
     /// What the command has read about the names of the service.
     pub(super) names: Option<Names>,
-    /// Why the command has stopped the drill.
-    pub(super) harm: Option<String>,
+    /// The verdict with which the command has stopped the drill.
+    pub(super) stopped_as: Option<DrillVerdict>,
     /// Whether the target's export has an HTTP or gRPC port.
     pub(super) is_http: bool,
 }
@@ -130,7 +130,7 @@ pub(super) async fn run(
         standby,
         refusals,
         names: None,
-        harm: None,
+        stopped_as: None,
         is_http: export.is_some_and(|record| record.export.spec.ports.iter().any(is_http)),
     })
 }

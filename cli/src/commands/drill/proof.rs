@@ -5,7 +5,7 @@
 
 use tombolo_clusterset::Drill;
 use tombolo_clusterset::model::call_result::CallClass;
-use tombolo_clusterset::operations::drill::{Callers, DrillCalls};
+use tombolo_clusterset::operations::drill::{Callers, FAILOVER_TIME};
 use tombolo_clusterset::operations::evidence::{CALLS_MIN, Tally};
 
 use super::names::Names;
@@ -19,8 +19,18 @@ pub(super) fn missing_evidence(drill: &Drill, observations: &Observations) -> Op
     if !drill.kind.moves_calls() {
         return None;
     }
-    let none = DrillCalls::new(drill.id);
-    let calls = observations.real_calls.as_ref().map_or(&none, |real| &real.calls);
+    let real = observations.real_calls.as_ref()?;
+    let calls = &real.calls;
+    if !real.is_complete() {
+        return Some("the real calls of some clusters are unknown");
+    }
+    if drill.duration < 2 * FAILOVER_TIME {
+        return Some("its failure was too short to judge real calls");
+    }
+    if mostly_fails(drill, &calls.failure) && !mostly_fails(drill, &calls.baseline) {
+        return Some("most of its few real calls did not succeed");
+    }
+
     let (at_target_before, _) = successes(drill, &calls.baseline);
     let (stayed, elsewhere) = successes(drill, &calls.failure);
 
@@ -32,10 +42,7 @@ pub(super) fn missing_evidence(drill: &Drill, observations: &Observations) -> Op
 
     let has_moved_requests = at_target_before > 0 && elsewhere > 0 && calls.failure.requests > 0;
     let may_miss_callers = drill.kind.properties().stops_service
-        && observations
-            .real_calls
-            .as_ref()
-            .is_some_and(|real| real.has_kube_proxy)
+        && real.has_kube_proxy
         && !observations.names.as_ref().is_some_and(Names::covers_all_pods);
 
     if !observations.is_http || has_moved_requests {
@@ -47,6 +54,12 @@ pub(super) fn missing_evidence(drill: &Drill, observations: &Observations) -> Op
     } else {
         None
     }
+}
+
+/// A few calls cannot fail a drill, but they can contradict a proof.
+fn mostly_fails(drill: &Drill, tally: &Tally) -> bool {
+    let count = tally.services.get(&drill.service);
+    count.is_some_and(|count| count.unsuccessful() > count.calls / 2)
 }
 
 /// The successful calls to the drill's service: in the target, and in other clusters.
@@ -67,6 +80,7 @@ fn successes(drill: &Drill, tally: &Tally) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use tombolo_clusterset::DrillKind::{self, ClusterDown, LinkCut, ServiceDown};
+    use tombolo_clusterset::operations::drill::DrillCalls;
 
     use super::super::plan::tests::drill;
     use super::super::real_calls::tests::real_calls;
@@ -85,14 +99,22 @@ mod tests {
         /// They were served by another cluster before the failure too.
         Elsewhere,
         Stayed,
+        /// They got 503 in the other cluster.
+        Failed,
+        /// One cluster has not reported.
+        Unknown,
     }
 
     fn missing(kind: DrillKind, is_http: bool, path: Option<&str>, real: Real) -> Option<&'static str> {
-        let mut counted = real_calls(kind, &["west"], CallClass::Success);
+        let mut counted = match real {
+            Real::Failed => real_calls(kind, &["east", "west"], CallClass::Failure),
+            Real::Unknown => real_calls(kind, &["west"], CallClass::Success),
+            _ => real_calls(kind, &["east", "west"], CallClass::Success),
+        };
         let calls = &mut counted.calls;
         match real {
             Real::Nothing | Real::Hidden => *calls = DrillCalls::new(calls.drill),
-            Real::Moved => {}
+            Real::Moved | Real::Failed | Real::Unknown => {}
             Real::MovedConnections => calls.failure.requests = 0,
             Real::Elsewhere => calls.baseline = calls.failure.clone(),
             Real::Stayed => {
@@ -144,6 +166,14 @@ mod tests {
                 Some("without a sidecar"),
             ),
             (ServiceDown, true, Some("/"), Real::Stayed, Some("kept serving")),
+            (
+                ServiceDown,
+                true,
+                Some("/"),
+                Real::Failed,
+                Some("did not succeed"),
+            ),
+            (ServiceDown, true, Some("/"), Real::Unknown, Some("are unknown")),
         ];
 
         for (kind, is_http, path, real, expected) in table {

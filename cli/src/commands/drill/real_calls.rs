@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::time::{Instant, sleep, timeout};
-use tombolo_clusterset::operations::drill::{DrillCalls, FAILOVER_TIME, harm_so_far};
+use tokio::time::{Instant, sleep};
+use tombolo_clusterset::operations::drill::{DrillCalls, FAILOVER_TIME};
 use tombolo_clusterset::{ClusterId, Drill, Lease, shortened_list};
 
 use crate::commands::counts::{BLINDNESS, Counts, evidence};
@@ -16,9 +16,6 @@ use crate::operator::view::View;
 const REPORT_DELAY: Duration = Duration::from_secs(5);
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
-
-/// Agents report their counts as often.
-const JUDGE_EVERY: Duration = Duration::from_millis(500);
 
 /// Most clusters in one line.
 const NAMED_MAX: usize = 10;
@@ -84,30 +81,6 @@ pub(super) async fn gather(connector: &BrokerConnector, view: &View, drill: &Dri
     }
 }
 
-/// Judges the calls while the failure lasts. Returns as soon as they are worse, with the reason. Call it when the drill starts.
-pub(super) async fn await_harm(
-    connector: &BrokerConnector,
-    view: &View,
-    drill: &Drill,
-    latency_budget: Option<Duration>,
-) -> Option<String> {
-    let judging = async {
-        sleep(drill.baseline + FAILOVER_TIME).await;
-
-        loop {
-            sleep(JUDGE_EVERY).await;
-            let callers = Callers::ask(connector, Some(drill.id)).await;
-            let real = RealCalls::of(drill, view.records.members.keys(), &callers);
-
-            if let Some(why) = harm_so_far(drill, &real.calls, latency_budget) {
-                return why;
-            }
-        }
-    };
-
-    timeout(drill.baseline + drill.duration, judging).await.ok()
-}
-
 impl RealCalls {
     pub(super) fn of<'m>(
         drill: &Drill,
@@ -135,6 +108,11 @@ impl RealCalls {
             }
         }
         real
+    }
+
+    /// Whether all members have reported all their calls.
+    pub(super) fn is_complete(&self) -> bool {
+        self.unheard.is_empty()
     }
 
     pub(super) fn result(&self, drill: &Drill) -> RealCallsResult {

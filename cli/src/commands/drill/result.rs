@@ -113,7 +113,7 @@ impl DrillResult {
             standby,
             refusals,
             names,
-            harm,
+            stopped_as,
             is_http: _,
         } = observations;
         let drill = match killed {
@@ -155,11 +155,23 @@ impl DrillResult {
             }
             _ => own,
         };
-        let (verdict, why) = verdict_and_reason(&match (harm, real_calls) {
-            (Some(why), _) => DrillVerdict::Failed { why: why.clone() },
-            (None, Some(real)) => judge_real_calls(own, &real.calls, &drill.target, real.latency_budget),
-            (None, None) => own,
+        let judged = match real_calls {
+            Some(real) => judge_real_calls(own, &real.calls, &drill.target, real.latency_budget),
+            None => own,
+        };
+        let (verdict, why) = verdict_and_reason(match (stopped_as, &judged) {
+            // The last counts may show what the command could not see when it stopped the drill.
+            (Some(DrillVerdict::Inconclusive { .. }), DrillVerdict::Failed { .. }) | (None, _) => &judged,
+            (Some(stopped_as), _) => stopped_as,
         });
+
+        let ended = result
+            .cut_short_ms
+            .and_then(|ms| Duration::try_from_secs_f64(ms / 1_000.0).ok());
+        let as_it_ran = Drill {
+            duration: ended.map_or(drill.duration, |ended| ended.saturating_sub(drill.baseline)),
+            ..drill.clone()
+        };
         let conclusive = verdict != "inconclusive";
         let ms = |duration: Duration| duration.as_secs_f64() * 1000.0;
         let bucket_ms = u64::try_from(BUCKET.as_millis()).unwrap_or(u64::MAX);
@@ -204,7 +216,7 @@ impl DrillResult {
             failures: failures(&samples),
             steps: steps(&drill, observations, result.cut_short_ms, budget_ended_ms),
             http_fault,
-            real_calls: real_calls.as_ref().map(|real| real.result(&drill)),
+            real_calls: real_calls.as_ref().map(|real| real.result(&as_it_ran)),
             standby: standby.clone(),
             refusals: refusals.sentences(),
             names: names.clone(),
@@ -456,7 +468,7 @@ pub(super) mod tests {
             standby: Vec::new(),
             refusals: Default::default(),
             names: None,
-            harm: None,
+            stopped_as: None,
             is_http: false,
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Serialize;
 use tombolo_clusterset::model::app_protocol::{is_http, is_http2};
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::operations::drill::Callers;
 use tombolo_clusterset::operations::drill::history::DrillRecord;
 use tombolo_clusterset::operations::drill::schedule::{Situation, Skip, Subject};
@@ -54,6 +55,7 @@ pub(super) fn choose(
     let situation = Situation {
         members: &Vec::from_iter(state.members.values().map(|member| &member.view)),
         exports: &Vec::from_iter(state.exports.values().map(|record| &record.export)),
+        grants: &state.grants,
         records,
     };
     let (subject, name) = match (&args.service, &args.namespace) {
@@ -65,10 +67,10 @@ pub(super) fn choose(
         (None, None) => bail!("a drill needs --service or --namespace"),
     };
 
-    let export = situation.next_export(subject, kind, args.target.as_ref());
+    let export = situation.next_export(subject, kind, args.target.as_ref(), args.from.as_ref());
     let export = export.with_context(|| match &args.target {
         Some(target) => format!("{target} does not export {name}; see `tombolo get exports`"),
-        None => format!("no cluster exports {name} with a ready pod; see `tombolo get exports`"),
+        None => format!("no possible target exports {name} with a ready pod; see `tombolo get exports`"),
     })?;
     let from = match &args.from {
         Some(from) => from.clone(),
@@ -113,7 +115,13 @@ fn choose_port(drill: &mut Drill, export: &Export) {
     let ports = export.spec.ports.iter().filter(|port| is_http(port));
 
     if let Some(port) = ports.min_by_key(|port| is_http2(port)) {
-        drill.port = Some(port.port);
+        // The default stays unnamed, so that the plain command repeats this drill.
+        let default = export
+            .spec
+            .ports
+            .iter()
+            .find(|port| port.protocol == Protocol::Tcp);
+        drill.port = (default != Some(port)).then_some(port.port);
         drill.http_get.take_if(|_| is_http2(port));
     }
 }
@@ -122,18 +130,22 @@ fn reason(skip: Skip<'_>, drill: &Drill) -> String {
     match skip {
         Skip::Lost(cluster) => format!("{cluster} has no lease"),
         Skip::Drained(cluster) => format!("{cluster} is drained"),
+        Skip::Dependency(service) => format!(
+            "the callers in {} would lose {service}, and their calls are not judged; schedule --kind service-down instead",
+            drill.target
+        ),
         Skip::Failed(failed) if failed.drill.service == drill.service => {
             format!(
                 "drill {} has failed; {}",
                 failed.drill.id.0,
-                proofs::advice(&failed.drill)
+                proofs::advice(failed)
             )
         }
         Skip::Failed(failed) => format!(
-            "it would also move {}, whose drill {} has failed; {}",
+            "it would move the same calls as a drill of {}, and that drill {} has failed; {}",
             failed.drill.service,
             failed.drill.id.0,
-            proofs::advice(&failed.drill)
+            proofs::advice(failed)
         ),
     }
 }

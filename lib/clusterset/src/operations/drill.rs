@@ -10,6 +10,7 @@ pub mod schedule;
 
 use std::time::Duration;
 
+use crate::model::export::Export;
 use crate::model::name::{ClusterId, ServiceKey};
 
 pub use http_fault::{DELAY_MAX, FaultTally, FaultedRequest, HttpFault, TALLY_MIN};
@@ -74,12 +75,16 @@ impl Drill {
         }
     }
 
-    /// Whether the same drill is still possible while `exporters` export its service.
-    pub fn can_be_repeated<'c>(&self, exporters: impl IntoIterator<Item = &'c ClusterId>) -> bool {
-        let needs_target = self.takes_away(&self.service);
-        exporters
-            .into_iter()
-            .any(|cluster| *cluster == self.target || !needs_target)
+    /// Whether the same drill can still pass while its service has these `exports`. Otherwise nobody could clear its failure.
+    #[must_use]
+    pub fn can_be_repeated(&self, exports: &[&Export]) -> bool {
+        if !self.takes_away(&self.service) {
+            return !exports.is_empty();
+        }
+
+        let first = exports.iter().map(|export| export.priority).min();
+        let gets_calls = |export: &&Export| export.cluster == self.target && Some(export.priority) == first;
+        exports.len() > 1 && exports.iter().any(gets_calls)
     }
 
     /// Whether the callers in `cluster` lose the target.

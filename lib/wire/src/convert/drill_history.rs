@@ -26,6 +26,7 @@ impl TryFrom<&v1::DrillRecord> for DrillRecord {
             unix_ms: record.unix_ms,
             starter: required("starter", record.starter.as_ref())?.into(),
             result: record.result.as_ref().map(TryInto::try_into).transpose()?,
+            is_repaired: record.is_repaired,
         })
     }
 }
@@ -37,6 +38,7 @@ impl From<&DrillRecord> for v1::DrillRecord {
             unix_ms: record.unix_ms,
             starter: Some((&record.starter).into()),
             result: record.result.as_ref().map(Into::into),
+            is_repaired: record.is_repaired,
         }
     }
 }

@@ -170,5 +170,8 @@ fn the_graph_has_one_edge_for_each_caller_and_service() {
     browser.wait_for("#opened tbody", &moved.join("\t"));
     browser.wait_for("#departures tbody tr", "100 %");
     browser.looks_right("sixty-services-opened");
+
+    browser.run("document.querySelector('#calls').style.display = 'none'");
+    browser.save("sixty-services-proofs", "#proofs");
     assert_eq!(browser.errors(), json!([]));
 }

@@ -40,15 +40,13 @@ fn a_schedule_proves_an_application_and_stops_at_a_broken_standby() {
         .cluster("hub")
         .add_volumes(&disks, 1)
         .expect("the volume is made");
-    release(&operator, true);
+    release(&operator, "@yearly");
     deploy_books(&operator);
 
     println!("the schedule begins by itself");
-    release(&operator, false);
+    let next_minute = operator.succeeds("date --utc --date '1 minute' '+%M %H * * *'");
+    release(&operator, next_minute.trim());
     await_records(&operator, 1);
-    operator.succeeds(&format!(
-        r#"{HUB} patch cronjob tombolo-drill-books --patch '{{"spec": {{"suspend": true}}}}'"#
-    ));
 
     println!("further runs take the other services");
     for count in 2..=SERVICES.len() {
@@ -92,16 +90,15 @@ fn a_schedule_proves_an_application_and_stops_at_a_broken_standby() {
     assert_eq!(operator.shell(&may_read_secrets).stdout, b"no\n");
 }
 
-fn release(operator: &Operator<'_>, is_suspended: bool) {
+fn release(operator: &Operator<'_>, schedule: &str) {
     let values = format!(
         "clusterset: prod
 image: {TOMBOLO_IMAGE}
 brokers: 1
 drills:
   books:
-    schedule: '*/2 * * * *'
-    timeZone: Europe/Berlin
-    suspend: {is_suspended}
+    schedule: '{schedule}'
+    timeZone: Etc/UTC
     args: [{DRILL}, --namespace=books, --duration=5s]
   reviews:
     schedule: '@yearly'

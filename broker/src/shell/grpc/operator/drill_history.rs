@@ -24,6 +24,7 @@ impl OperatorService {
                 is_scheduled: true,
             }),
             result: request.result,
+            is_repaired: false,
         };
         let record = DrillRecord::try_from(&record).map_err(invalid)?;
         let drill = &record.drill;

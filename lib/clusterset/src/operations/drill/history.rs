@@ -1,7 +1,7 @@
 //! The records of past drills, and what they say about each export.
 //!
 //! A record begins with its drill, and gets its result from the command that has judged it. A *proof* is a drill that has passed, and
-//! has seen calls answered elsewhere. A failure *stands* until a drill of the same kind, service and target passes.
+//! has seen calls answered elsewhere. A failure *stands* until the same drill passes with as much evidence.
 //!
 //! For example, a drill of `shop/cart` in `east` fails on Monday, and is skipped on Tuesday. The failure then still stands, and
 //! the last proof is that of the week before.
@@ -31,6 +31,8 @@ pub struct DrillRecord {
     pub starter: Starter,
     /// None while it runs, and if its command has died.
     pub result: Option<RecordedResult>,
+    /// Whether it has failed, and the same drill has passed since.
+    pub is_repaired: bool,
 }
 
 /// Who starts a drill.
@@ -81,8 +83,8 @@ pub struct Standing<'r> {
     pub scheduled: Option<&'r DrillRecord>,
     /// The newest one that has passed with evidence.
     pub proof: Option<&'r DrillRecord>,
-    /// The newest one that has passed or failed.
-    verdict: Option<&'r DrillRecord>,
+    /// The newest failure that is not repaired.
+    pub failure: Option<&'r DrillRecord>,
 }
 
 /// The standings by service, target and the name of the kind.
@@ -99,7 +101,7 @@ pub fn standings<'r>(records: impl IntoIterator<Item = &'r DrillRecord>) -> Stan
             last: record,
             scheduled: None,
             proof: None,
-            verdict: None,
+            failure: None,
         });
 
         standing.last = record;
@@ -109,8 +111,8 @@ pub fn standings<'r>(records: impl IntoIterator<Item = &'r DrillRecord>) -> Stan
         if record.outcome() == Some(Outcome::Passed) {
             standing.proof = Some(record);
         }
-        if let Some(Outcome::Passed | Outcome::Unproven | Outcome::Failed) = record.outcome() {
-            standing.verdict = Some(record);
+        if record.outcome() == Some(Outcome::Failed) && !record.is_repaired {
+            standing.failure = Some(record);
         }
     }
     all
@@ -121,23 +123,49 @@ pub fn standings<'r>(records: impl IntoIterator<Item = &'r DrillRecord>) -> Stan
 pub fn are_decisive(records: &[DrillRecord]) -> Vec<bool> {
     let parts = standings(records)
         .into_values()
-        .flat_map(|one| [Some(one.last), one.scheduled, one.proof, one.verdict]);
+        .flat_map(|one| [Some(one.last), one.scheduled, one.proof, one.failure]);
     let decisive: BTreeSet<_> = parts.flatten().map(std::ptr::from_ref).collect();
 
     let is_decisive = |record| decisive.contains(&std::ptr::from_ref(record));
     records.iter().map(is_decisive).collect()
 }
 
-impl<'r> Standing<'r> {
-    /// The failure that stands.
-    #[must_use]
-    pub fn failure(&self) -> Option<&'r DrillRecord> {
-        self.verdict
-            .filter(|record| record.outcome() == Some(Outcome::Failed))
+/// Marks the failures among `earlier` that `record` has shown to be repaired.
+pub fn mark_repairs(earlier: &mut [DrillRecord], record: &DrillRecord) {
+    for failed in earlier {
+        failed.is_repaired |= record.repairs(failed);
     }
 }
 
 impl DrillRecord {
+    /// The record of a drill that begins. The brokers set its time.
+    #[must_use]
+    pub fn new(drill: Drill, starter: Starter) -> Self {
+        Self {
+            drill,
+            unix_ms: 0,
+            starter,
+            result: None,
+            is_repaired: false,
+        }
+    }
+
+    /// A drill that only connects, or that has no real calls, could not have seen the fault of a drill that had requests.
+    fn repairs(&self, failed: &Self) -> bool {
+        let (Some(now), Some(then)) = (&self.result, &failed.result) else {
+            return false;
+        };
+        let subject = |drill: &Drill| (drill.kind.as_str(), drill.port);
+
+        matches!(
+            (then.outcome, now.outcome),
+            (Outcome::Failed, Outcome::Passed | Outcome::Unproven)
+        ) && (&self.drill.service, &self.drill.target) == (&failed.drill.service, &failed.drill.target)
+            && subject(&self.drill) == subject(&failed.drill)
+            && (self.drill.http_get.is_some() || failed.drill.http_get.is_none())
+            && (now.real_calls > now.real_failures || then.real_calls == 0)
+    }
+
     /// None if it has no result.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
@@ -160,7 +188,7 @@ impl DrillRecord {
     /// Why it is no proof. Empty if it is one.
     #[must_use]
     pub fn why(&self) -> &str {
-        let unjudged = "it still runs, or its command has ended early";
+        let unjudged = "it still runs, or its command has ended early or is older than 0.7";
         self.result.as_ref().map_or(unjudged, |result| &result.why)
     }
 

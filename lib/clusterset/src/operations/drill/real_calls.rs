@@ -78,14 +78,16 @@ pub fn judge_real_calls(
             continue;
         };
 
-        // One-way messages get no answer anywhere. After a reset, the new calls are those of a pool, which had answers before.
+        // One-way messages get no answer anywhere, and lookups get 404. After a reset, the new calls are those of a pool, which had
+        // answers before.
         let is_new = !calls.baseline.services.contains_key(service) && calls.resets == 0;
-        if !is_new || now.unsuccessful() > now.unanswered {
+        if !is_new || now.unsuccessful() > now.unanswered.saturating_add(now.not_found) {
             let why = format!("real calls got worse: {reason}");
             return DrillVerdict::Failed { why };
         }
+        let outcome = if now.not_found > 0 { "404" } else { "no answer" };
         doubt = Some(format!(
-            "real calls to {service} got no answer, but the baseline had none to compare; choose a longer --baseline"
+            "real calls to {service} got {outcome}, but the baseline had none to compare; choose a longer --baseline"
         ));
     }
 
@@ -95,12 +97,16 @@ pub fn judge_real_calls(
     }
 }
 
-/// Why the failure of a running `drill` must end now.
+/// The verdict with which the failure of a running `drill` must end now.
 ///
 /// Errors often return sooner than answers, so the first counts of a healthy service look bad. The calls that probably still run
 /// therefore count as successes. For example, a service gets 100 calls a second and needs a second for each. Then 200 are added.
 #[must_use]
-pub fn harm_so_far(drill: &Drill, calls: &DrillCalls, latency_budget: Option<Duration>) -> Option<String> {
+pub fn harm_so_far(
+    drill: &Drill,
+    calls: &DrillCalls,
+    latency_budget: Option<Duration>,
+) -> Option<DrillVerdict> {
     let baseline_ms = u64::try_from(drill.baseline.as_millis()).unwrap_or(u64::MAX);
     let add_running = |now: &mut Count, before: Option<Count>| {
         let before = before.unwrap_or_default();
@@ -130,9 +136,9 @@ pub fn harm_so_far(drill: &Drill, calls: &DrillCalls, latency_budget: Option<Dur
         add_running(&mut count.elsewhere, before.map(CallerCount::all));
     }
 
-    let harm_in = |calls| match judge_real_calls(DrillVerdict::Passed, calls, &drill.target, latency_budget) {
-        DrillVerdict::Failed { why } => Some(why),
-        DrillVerdict::Passed | DrillVerdict::Inconclusive { .. } => None,
+    let harm_in = |calls| {
+        let verdict = judge_real_calls(DrillVerdict::Passed, calls, &drill.target, latency_budget);
+        (verdict != DrillVerdict::Passed).then_some(verdict)
     };
     harm_in(&hopeful).and_then(|_| harm_in(calls))
 }
@@ -272,6 +278,17 @@ mod tests {
         calls.failure = tally(CallClass::Denial);
         let verdict = judge_real_calls(DrillVerdict::Passed, &calls, &id("west"), None);
         assert!(matches!(verdict, DrillVerdict::Failed { why } if why.contains("were denied")));
+    }
+
+    #[test]
+    fn lookups_of_a_caller_that_starts_late_prove_no_fault() {
+        let calls = DrillCalls {
+            failure: tally(CallClass::NotFound),
+            ..DrillCalls::new(DrillId(1))
+        };
+
+        let verdict = judge_real_calls(DrillVerdict::Passed, &calls, &id("west"), None);
+        assert!(matches!(verdict, DrillVerdict::Inconclusive { why } if why.contains("404")));
     }
 
     #[test]

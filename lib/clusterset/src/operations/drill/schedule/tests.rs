@@ -1,6 +1,6 @@
 //! The order of a schedule, and its skips.
 
-use super::super::history::{Outcome, RecordedResult, Starter, are_decisive};
+use super::super::history::{Outcome, RecordedResult, Starter, are_decisive, mark_repairs};
 use super::*;
 use crate::fixtures::{World, drill, id, key, record, spec};
 
@@ -31,12 +31,7 @@ impl Shop {
         });
 
         Self {
-            members: world
-                .snapshot
-                .clusters
-                .values()
-                .map(|view| ClusterView::clone(view))
-                .collect(),
+            members: world.snapshot.clusters.values().cloned().collect(),
             exports: exports.collect(),
             records: Vec::new(),
         }
@@ -46,6 +41,7 @@ impl Shop {
         ask(Situation {
             members: &Vec::from_iter(&self.members),
             exports: &Vec::from_iter(&self.exports),
+            grants: &Grants::default(),
             records: &self.records,
         })
     }
@@ -58,15 +54,24 @@ impl Shop {
     }
 
     fn add(&mut self, drill: Drill, outcome: Option<Outcome>) {
-        self.records.push(DrillRecord {
+        self.add_result(
             drill,
-            unix_ms: 0,
-            starter: Starter {
-                operator: "admin".to_owned(),
-                is_scheduled: true,
-            },
-            result: outcome.map(|outcome| RecordedResult::new(outcome, String::new())),
-        });
+            outcome.map(|outcome| RecordedResult::new(outcome, String::new())),
+        );
+    }
+
+    fn add_result(&mut self, drill: Drill, result: Option<RecordedResult>) {
+        let starter = Starter {
+            operator: "admin".to_owned(),
+            is_scheduled: true,
+        };
+        let record = DrillRecord {
+            result,
+            ..DrillRecord::new(drill, starter)
+        };
+
+        mark_repairs(&mut self.records, &record);
+        self.records.push(record);
     }
 
     /// The exports of the next runs for the namespace `shop`.
@@ -76,7 +81,7 @@ impl Shop {
 
         for outcome in outcomes {
             let next = self.with(|all| {
-                all.next_export(Subject::Namespace(&namespace), DrillKind::ServiceDown, None)
+                all.next_export(Subject::Namespace(&namespace), DrillKind::ServiceDown, None, None)
                     .cloned()
             });
             let Export { key, cluster, .. } = next.unwrap();
@@ -95,6 +100,7 @@ impl Shop {
             Some(match all.reason_to_skip(&drill(kind, service, "east"))? {
                 Skip::Lost(cluster) => format!("lost {cluster}"),
                 Skip::Drained(cluster) => format!("drained {cluster}"),
+                Skip::Dependency(service) => format!("needs {service}"),
                 Skip::Failed(failed) => format!("failed {}", failed.drill.service),
             })
         })
@@ -131,23 +137,97 @@ fn exports_that_get_no_calls_are_left_out() {
 }
 
 #[test]
-fn a_lost_or_drained_exporter_causes_a_skip() {
+fn a_lost_caller_or_a_drained_exporter_causes_a_skip() {
+    let skip = |shop: &Shop| shop.skip(DrillKind::ServiceDown, "shop/cart");
     let mut shop = Shop::new();
-    shop.member("north").lease = Lease::Lost;
-    assert_eq!(shop.skip(DrillKind::ClusterDown, "shop/cart"), None);
+    shop.member("north").steering.accepted_percent = 0;
+    assert_eq!(skip(&shop), None);
 
     shop.member("west").steering.accepted_percent = 50;
+    assert_eq!(skip(&shop).as_deref(), Some("drained west"));
+
+    shop.member("north").lease = Lease::Lost;
+    assert_eq!(skip(&shop).as_deref(), Some("lost north"));
+}
+
+#[test]
+fn a_cluster_is_not_cut_off_from_a_service_that_it_lacks() {
+    let mut shop = Shop::new();
+    assert_eq!(shop.skip(DrillKind::GatewayKill, "shop/cart"), None);
+
+    shop.exports
+        .retain(|export| (&export.key, &export.cluster) != (&key("shop/db"), &id("east")));
     assert_eq!(
-        shop.skip(DrillKind::ServiceDown, "shop/cart").as_deref(),
-        Some("drained west")
+        shop.skip(DrillKind::GatewayKill, "shop/cart").as_deref(),
+        Some("needs shop/db")
+    );
+    assert_eq!(shop.skip(DrillKind::LinkCut, "shop/cart"), None);
+    assert_eq!(shop.skip(DrillKind::ServiceDown, "shop/cart"), None);
+}
+
+#[test]
+fn the_calling_cluster_is_no_target_of_a_cut() {
+    let cart = key("shop/cart");
+    let next = |all: Situation<'_>| {
+        all.next_export(
+            Subject::Service(&cart),
+            DrillKind::LinkCut,
+            None,
+            Some(&id("east")),
+        )
+        .cloned()
+    };
+
+    assert_eq!(Shop::new().with(next).unwrap().cluster, id("west"));
+}
+
+#[test]
+fn only_a_drill_with_as_much_evidence_clears_a_failure() {
+    let with = |port, path: Option<&str>, outcome, real_calls| {
+        let drill = Drill {
+            port,
+            http_get: path.map(str::to_owned),
+            ..drill(DrillKind::ServiceDown, "shop/cart", "east")
+        };
+        (
+            drill,
+            RecordedResult {
+                real_calls,
+                ..RecordedResult::new(outcome, String::new())
+            },
+        )
+    };
+    let table = [
+        (with(None, Some("/"), Outcome::Failed, 40), true),
+        (with(None, None, Outcome::Unproven, 40), true),
+        (with(None, Some("/"), Outcome::Passed, 0), true),
+        (with(Some(81), Some("/"), Outcome::Passed, 40), true),
+        (with(None, Some("/"), Outcome::Passed, 40), false),
+    ];
+
+    let mut shop = Shop::new();
+    for ((drill, result), is_blocked) in table {
+        shop.add_result(drill, Some(result));
+        assert_eq!(
+            shop.skip(DrillKind::ServiceDown, "shop/cart").is_some(),
+            is_blocked,
+            "{:?}",
+            shop.records.last()
+        );
+    }
+}
+
+#[test]
+fn the_failure_of_a_whole_cluster_blocks_all_its_services() {
+    let mut shop = Shop::new();
+    shop.add(
+        drill(DrillKind::GatewayKill, "shop/cart", "west"),
+        Some(Outcome::Failed),
     );
 
-    shop.member("west").steering.accepted_percent = ALL_PERCENT;
-    shop.exports[7].cluster = id("north");
-    assert_eq!(shop.skip(DrillKind::ServiceDown, "shop/cart"), None);
     assert_eq!(
-        shop.skip(DrillKind::ClusterDown, "shop/cart").as_deref(),
-        Some("lost north")
+        shop.skip(DrillKind::ServiceDown, "shop/search").as_deref(),
+        Some("failed shop/cart")
     );
 }
 
@@ -178,10 +258,10 @@ fn a_failure_blocks_its_service_until_the_same_drill_passes() {
     assert_eq!(shop.skip(DrillKind::ServiceDown, "shop/cart"), None);
 
     shop.add(failed(), Some(Outcome::Failed));
-    shop.exports.remove(1);
+    shop.exports[1].priority = "1".parse().unwrap();
     assert_eq!(
         shop.skip(DrillKind::ServiceDown, "shop/cart"),
         None,
-        "west exports it no more"
+        "west gets no calls any more"
     );
 }
