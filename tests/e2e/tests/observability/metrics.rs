@@ -146,6 +146,13 @@ fn cause_events(clusterset: &Clusterset) {
     wait_for(403, invoices, "/admin", &[]);
     wait_for(200, imported(clusterset, AKS, "checkout"), "/", &[]);
     udp_exchange(imported(clusterset, AKS, "telemetry"), b"hello").expect("an echo");
+
+    // A drill is recorded whatever its verdict.
+    let drill = format!(
+        "drill run --kind=service-down --target={AKS} --service=shop/checkout --rate=5 --baseline=1s --duration=1s --recovery=0s"
+    );
+    clusterset.tombolo(&Vec::from_iter(drill.split(' ')));
+
     clusterset.kill(GKE, Some("gateway"), Duration::from_secs(60));
 }
 
