@@ -151,7 +151,8 @@ fn cause_events(clusterset: &Clusterset) {
     let drill = format!(
         "drill run --kind=service-down --target={AKS} --service=shop/checkout --rate=5 --baseline=1s --duration=1s --recovery=0s"
     );
-    clusterset.tombolo(&Vec::from_iter(drill.split(' ')));
+    let finished = clusterset.tombolo(&Vec::from_iter(drill.split(' ')));
+    assert!(finished.stderr.contains("baseline"), "{finished:?}");
 
     clusterset.kill(GKE, Some("gateway"), Duration::from_secs(60));
 }
