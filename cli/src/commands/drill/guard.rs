@@ -22,6 +22,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A cluster that has reported nothing for so long may be failing its calls unseen.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
+/// The first moved calls need new connections. So slow answers alone stop no drill until its failure has lasted so long.
+const WARM_UP: Duration = Duration::from_secs(4);
+
 /// Returns as soon as real calls are worse, or a schedule no longer sees them. None at the planned end of the failure. Call it when
 /// the drill starts.
 pub(super) async fn await_reason_to_stop(
@@ -34,6 +37,8 @@ pub(super) async fn await_reason_to_stop(
     let watched = members().filter(|member| args.scheduled && drill.judges_callers_in(member));
     let mut last_heard: BTreeMap<_, _> = watched.map(|member| (member, Instant::now())).collect();
 
+    let warm_at = Instant::now() + drill.baseline + WARM_UP;
+
     let judging = async {
         let mut asked = Instant::now();
         loop {
@@ -41,7 +46,8 @@ pub(super) async fn await_reason_to_stop(
             asked = Instant::now();
             let callers = Callers::ask_within(connector, Some(drill.id), ANSWER_TIMEOUT).await;
             let real = RealCalls::of(drill, members(), &callers);
-            if let Some(verdict) = harm_so_far(drill, &real.calls, args.latency_budget) {
+            let latency_budget = (asked < warm_at).then_some(drill.total()).or(args.latency_budget);
+            if let Some(verdict) = harm_so_far(drill, &real.calls, latency_budget) {
                 return verdict;
             }
 
