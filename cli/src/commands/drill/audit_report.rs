@@ -181,7 +181,8 @@ mod tests {
     /// Ten drills a day for a year. In `east`, service 0 fails in December, 1 is skipped from July on, and 2 only connects.
     fn records() -> Vec<DrillRecord> {
         let record = |turn: u64| {
-            let (day, number) = (turn / 10, turn % 60);
+            let day = turn / 10;
+            let number = turn % 60;
             let target = ["east", "west"][usize::from(turn % 120 >= 60)];
             let (outcome, why) = match (number, target, day) {
                 (0, "east", 340..) => (Outcome::Failed, MARKUP),
@@ -215,7 +216,8 @@ mod tests {
 
     #[test]
     fn a_year_of_sixty_services_shows_the_gaps_first() {
-        let (state, records) = (state(), records());
+        let state = state();
+        let records = records();
         let now_ms = START_MS + 365 * DAY_MS;
         let audit = Audit {
             proofs: &proofs::of(&state, &records, now_ms),

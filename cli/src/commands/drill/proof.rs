@@ -64,7 +64,8 @@ fn mostly_fails(drill: &Drill, tally: &Tally) -> bool {
 
 /// The successful calls to the drill's service: in the target, and in other clusters.
 fn successes(drill: &Drill, tally: &Tally) -> (u64, u64) {
-    let (mut at_target, mut elsewhere) = (0_u64, 0_u64);
+    let mut at_target = 0_u64;
+    let mut elsewhere = 0_u64;
 
     for (cluster, count) in tally.servers.get(&drill.service).into_iter().flatten() {
         let sum = if *cluster == drill.target {

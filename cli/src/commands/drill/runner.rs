@@ -82,7 +82,7 @@ impl Runner<'_> {
     }
 
     async fn skip(&self, drill: &Drill, why: String) -> Result<ExitCode> {
-        let skipped = scheduled::Skipped::of(drill, why.clone());
+        let skipped = scheduled::SkippedDrill::of(drill, why.clone());
         self.record(drill, &RecordedResult::new(Outcome::Skipped, why))
             .await?;
 
@@ -90,7 +90,7 @@ impl Runner<'_> {
             self.target.output,
             "skipped-drill",
             &skipped,
-            scheduled::Skipped::text,
+            scheduled::SkippedDrill::text,
         )?;
         Ok(ExitCode::from(INCONCLUSIVE))
     }

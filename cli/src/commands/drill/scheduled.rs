@@ -22,7 +22,7 @@ const DURATION_MAX: Duration = Duration::from_secs(60);
 
 /// A scheduled drill that did not begin. JSON kind `skipped-drill`.
 #[derive(Debug, Serialize)]
-pub(super) struct Skipped {
+pub(super) struct SkippedDrill {
     drill_kind: &'static str,
     target: String,
     service: String,
@@ -155,7 +155,7 @@ pub(super) fn without_advice(refusal: &str) -> String {
     refusal.split("; --force").next().unwrap_or(refusal).to_owned()
 }
 
-impl Skipped {
+impl SkippedDrill {
     pub(super) fn of(drill: &Drill, why: String) -> Self {
         Self {
             drill_kind: drill.kind.as_str(),

@@ -75,7 +75,7 @@ impl Drill {
         }
     }
 
-    /// Whether the same drill can still pass while its service has these `exports`. Otherwise nobody could clear its failure.
+    /// Whether this drill can pass again with the present `exports` of its service. If it cannot, its old failure is ignored.
     #[must_use]
     pub fn can_be_repeated(&self, exports: &[&Export]) -> bool {
         if !self.takes_away(&self.service) {

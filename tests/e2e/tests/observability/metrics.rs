@@ -147,7 +147,7 @@ fn cause_events(clusterset: &Clusterset) {
     wait_for(200, imported(clusterset, AKS, "checkout"), "/", &[]);
     udp_exchange(imported(clusterset, AKS, "telemetry"), b"hello").expect("an echo");
 
-    // A drill is recorded whatever its verdict.
+    // The gauges appear with the first drill, even if it fails.
     let drill = format!(
         "drill run --kind=service-down --target={AKS} --service=shop/checkout --rate=5 --baseline=1s --duration=1s --recovery=0s"
     );
