@@ -16,9 +16,12 @@ use tombolo_daemon::seam::net::{RoundTrips, Segments};
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LOOK_AFTER_BYTES: usize = 16 * 1024;
 
-/// A link is lossy at so many retransmissions within so many segments. That is 0.3 %.
+/// A sample is lossy at so many retransmissions within so many segments. That is 0.3 %.
 const REPEATED_MIN: u32 = 3;
 const RECENT_SEGMENTS: u32 = 1_000;
+
+/// A link is lossy after so many lossy samples in a row. At a tenth of that loss, chance makes one in 300 samples lossy.
+const SAMPLES_MIN: u32 = 3;
 
 /// One gap causes many retransmissions at once. Random loss shows in several looks.
 const REPEATED_PER_LOOK_MAX: u32 = REPEATED_MIN - 1;
@@ -36,7 +39,9 @@ pub(crate) struct LossMeter {
     written: usize,
     /// The counts at the last look.
     total: Segments,
+    /// The counts of the current sample.
     recent: Segments,
+    lossy_samples: u32,
     /// Whether the last look has shown a queue.
     had_queue: bool,
 }
@@ -48,6 +53,7 @@ impl LossMeter {
             written: 0,
             total: Segments::default(),
             recent: Segments::default(),
+            lossy_samples: 0,
             had_queue: false,
         }
     }
@@ -74,6 +80,7 @@ impl LossMeter {
         // A queue empties for a moment after its losses.
         if std::mem::replace(&mut self.had_queue, has_queue) || has_queue {
             self.recent = Segments::default();
+            self.lossy_samples = 0;
             return false;
         }
 
@@ -86,57 +93,72 @@ impl LossMeter {
             .wrapping_sub(last.repeated)
             .min(REPEATED_PER_LOOK_MAX);
         let Segments { sent, repeated } = self.recent;
-        if sent >= RECENT_SEGMENTS {
+        let is_sample_lossy = u64::from(repeated) * u64::from(RECENT_SEGMENTS)
+            >= u64::from(REPEATED_MIN) * u64::from(sent.max(RECENT_SEGMENTS));
+        if is_sample_lossy || sent >= RECENT_SEGMENTS {
             self.recent = Segments::default();
+            self.lossy_samples = if is_sample_lossy {
+                self.lossy_samples.saturating_add(1)
+            } else {
+                0
+            };
         }
 
-        u64::from(repeated) * u64::from(RECENT_SEGMENTS)
-            >= u64::from(REPEATED_MIN) * u64::from(sent.max(RECENT_SEGMENTS))
+        is_sample_lossy && self.lossy_samples >= SAMPLES_MIN
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
     use super::*;
 
-    fn verdicts<const N: usize>(totals: [(u32, u32); N]) -> [bool; N] {
+    /// The first look with the verdict "lossy". Each look has the new segments, the new retransmissions and the round trip in ms.
+    fn first_lossy(looks: impl IntoIterator<Item = (u32, u32, u64)>) -> Option<usize> {
         let mut meter = LossMeter::new(Instant::now());
-        totals.map(|(sent, repeated)| meter.is_lossy(Segments { sent, repeated }, round_trips(41)))
+        let mut total = Segments::default();
+
+        looks.into_iter().position(|(sent, repeated, smoothed_ms)| {
+            total.sent += sent;
+            total.repeated += repeated;
+            let round_trips = RoundTrips {
+                shortest: Duration::from_millis(40),
+                smoothed: Duration::from_millis(smoothed_ms),
+            };
+            meter.is_lossy(total, round_trips)
+        })
     }
 
-    fn round_trips(smoothed_ms: u64) -> RoundTrips {
-        RoundTrips {
-            shortest: Duration::from_millis(40),
-            smoothed: Duration::from_millis(smoothed_ms),
-        }
+    /// An hour at 1 MB/s, with random loss.
+    fn hour_with(loss: f64, seed: u64) -> Option<usize> {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let look = |_| (200, (0..200).map(|_| u32::from(rng.random_bool(loss))).sum(), 41);
+
+        first_lossy((0..4 * 3_600).map(look))
     }
 
     #[test]
     fn the_losses_of_a_full_link_do_not_count() {
-        let mut meter = LossMeter::new(Instant::now());
-        let looks = [
-            (100, 5, 58),
-            (200, 10, 42),
-            (300, 10, 44),
-            (400, 15, 55),
-            (500, 20, 41),
-            (600, 25, 41),
-            (700, 26, 41),
-        ];
+        let full = [(100, 5, 58), (100, 5, 42), (100, 5, 44), (100, 5, 44)].repeat(10);
 
-        let verdicts =
-            looks.map(|(sent, repeated, ms)| meter.is_lossy(Segments { sent, repeated }, round_trips(ms)));
-
-        assert_eq!(verdicts, [false, false, false, false, false, false, true]);
+        assert_eq!(first_lossy(full), None);
+        assert_eq!(first_lossy([(100, 5, 44); 10]), Some(5));
     }
 
     #[test]
-    fn only_recent_retransmissions_count() {
-        assert_eq!(verdicts([(100, 2), (300, 3)]), [false, true]);
-        assert_eq!(verdicts([(1_000, 2), (2_000, 4), (90_000, 100)]), [false; 3]);
-        assert_eq!(
-            verdicts([(1_000_000, 0), (1_000_300, 30), (1_000_400, 31)]),
-            [false, false, true]
-        );
+    fn a_gap_is_no_loss() {
+        let gap = [(100, 80, 41), (100, 30, 41), (100, 10, 41), (1_000, 0, 41)];
+
+        assert_eq!(first_lossy(gap.repeat(10)), None);
+    }
+
+    #[test]
+    fn chance_makes_no_link_lossy_that_has_a_tenth_of_the_loss() {
+        for seed in 0..3 {
+            assert_eq!(hour_with(0.0003, seed), None);
+            assert!(hour_with(0.01, seed).is_some_and(|look| look < 20), "{seed}");
+        }
     }
 }

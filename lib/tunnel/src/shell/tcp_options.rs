@@ -81,7 +81,8 @@ mod linux {
         // Without this, shorter pauses would also make the kernel give up sooner.
         socket.set_tcp_user_timeout(Some(IDLE_TIMEOUT))?;
 
-        // With fewer than four packets in flight, the first six pauses do not double. That bridges gaps of 2 s.
+        // With fewer than four packets in flight, the first six pauses do not double. That bridges gaps of 2 s. It does not apply
+        // in slow start, which a change to BBR begins again.
         socket.set_tcp_thin_linear_timeouts(true)?;
 
         if let Err(error) = setsockopt(socket, RtoMax, &(RETRANSMIT_PAUSE_MAX.as_millis() as usize)) {
