@@ -223,7 +223,7 @@ node_agent = true
     periodSeconds: 2
     failureThreshold: 2
   {{- if eq .name "gateway" }}
-  # The gateway of a terminating pod leaves all slices after 2 s, and kube-proxy on other nodes takes a moment to notice.
+  # The slices of a terminating pod are closed to new connections after 2 s, and kube-proxy on other nodes takes a moment to notice.
   lifecycle: { preStop: { sleep: { seconds: {{ default 7 .root.Values.gateway.stopDelaySeconds }} } } }
   {{- else }}
   # The pod stays ready until its gateway has drained. Otherwise kube-proxy would move the UDP packets of its tunnels to another pod.

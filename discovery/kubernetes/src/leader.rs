@@ -204,10 +204,15 @@ impl Election {
         }
         self.no_broker_since = None;
         self.yield_after = (2 * self.yield_after).min(NO_BROKER_TIMEOUT_MAX);
+        self.step_aside(now);
+        true
+    }
+
+    /// Stops leading at once, and leaves the Lease to others for a while. Send [`Election::release`] after that.
+    pub fn step_aside(&mut self, now: Instant) {
         self.yielding_until = Some(now + YIELD_DURATION);
         // Another replica can read the release and lead before this one receives the response.
         self.leads_until = None;
-        true
     }
 
     /// The write to send at `now`. None if the Lease belongs to another replica.

@@ -146,6 +146,16 @@ pub enum Action {
 }
 
 impl Action {
+    /// Whether it takes a way for new connections away.
+    #[must_use]
+    pub fn is_withdrawal(&self) -> bool {
+        match self {
+            Self::DeleteSlice { .. } | Self::DeleteService { .. } => true,
+            Self::ApplySlice(slice) => slice.is_closed(),
+            _ => false,
+        }
+    }
+
     /// The label value in metrics.
     #[must_use]
     pub fn metric_label(&self) -> &'static str {
@@ -221,10 +231,14 @@ pub struct PlanInput<'a> {
     pub pod: &'a OwnPod,
     /// The gateway ports that its gateway serves.
     pub served_ports: &'a ServedPorts,
-    /// Gateway pods that slices may list.
+    /// Gateway pods that may get new connections.
     pub available_pods: &'a BTreeSet<String>,
     /// Gateway pods that another one has marked.
     pub silent_pods: &'a BTreeSet<String>,
+    /// Gateway pods that can still serve their open connections.
+    pub living_pods: &'a BTreeSet<String>,
+    /// Gateway pods that are terminating.
+    pub stopping_pods: &'a BTreeSet<String>,
     /// Wall clock time.
     pub now: jiff::Timestamp,
 }

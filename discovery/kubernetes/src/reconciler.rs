@@ -114,6 +114,8 @@ pub struct Reconciler {
     pod: OwnPod,
     port_tracker: PortTracker,
     pod_tracker: PodTracker,
+    living_pods: BTreeSet<String>,
+    stopping_pods: BTreeSet<String>,
     port_guard: PortGuard,
     port_guard_due: Instant,
     /// Gateway ports; None unless this replica leads.
@@ -177,6 +179,8 @@ impl Reconciler {
             pod: config.pod.clone(),
             port_tracker: PortTracker::default(),
             pod_tracker: PodTracker::default(),
+            living_pods: BTreeSet::new(),
+            stopping_pods: BTreeSet::new(),
             port_guard: PortGuard::default(),
             port_guard_due: now + PORT_GUARD_REFRESH,
             allocator: None,
@@ -221,6 +225,12 @@ impl Reconciler {
         let view = self.view.as_ref().filter(|_| self.is_synced())?;
         let has_state = view.snapshot.version.incarnation != 0;
         Some(has_state || self.cache.ready_pods().all(|pod| pod == self.pod.name))
+    }
+
+    /// Whether this pod is terminating, and another one is ready to lead. A gateway can drain for minutes.
+    #[must_use]
+    pub fn has_successor(&self) -> bool {
+        self.stopping_pods.contains(&self.pod.name) && self.cache.ready_pods().next().is_some()
     }
 
     /// Number of waiting work items and of items in progress.
@@ -331,9 +341,16 @@ impl Reconciler {
             local_first: self.config.local_first,
         };
         let pod = self.cache.own_pod(&self.config.pod);
-        let changed = settings != self.settings || pod != self.pod;
+        let living = self.cache.living_pods();
+        let stopping = self.cache.stopping_pods();
+        let changed = settings != self.settings
+            || pod != self.pod
+            || stopping != self.stopping_pods
+            || !self.living_pods.is_subset(&living);
         self.settings = settings;
         self.pod = pod;
+        self.living_pods = living;
+        self.stopping_pods = stopping;
         self.outbox.settings = true;
         self.refresh_cluster_problems();
         if self.refresh_gateway_pods(now) || changed {

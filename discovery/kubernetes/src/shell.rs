@@ -19,5 +19,4 @@ pub mod scaling;
 pub mod state_store;
 pub mod token_reviews;
 pub mod watches;
-mod withdrawal;
 mod writes;

@@ -307,6 +307,8 @@ pub struct CachedPod {
     pub ips: Vec<IpAddr>,
     /// Whether its container `gateway` is ready.
     pub gateway_ready: bool,
+    /// Whether this container is running.
+    pub gateway_runs: bool,
     /// Whether this container is running for the first time and is not ready yet.
     pub gateway_starting: bool,
     /// Whether all its containers are ready.
@@ -351,6 +353,7 @@ impl CachedPod {
             node: spec.node_name.clone().unwrap_or_default(),
             ips: ips.filter_map(|ip| ip.ip.parse().ok()).collect(),
             gateway_ready: gateway.is_some_and(|gateway| gateway.ready),
+            gateway_runs: gateway.is_some_and(is_running),
             gateway_starting: gateway
                 .is_some_and(|gateway| !gateway.ready && gateway.restart_count == 0 && is_running(gateway)),
             ready: ready.is_some_and(|ready| ready.status == "True"),

@@ -86,10 +86,26 @@ impl Cache {
     }
 
     fn pods_on_ready_nodes(&self) -> impl Iterator<Item = (&ObjectId, &CachedPod)> {
-        self.pods.iter().filter(|(_, pod)| {
-            let node = self.nodes.get(&ObjectId::new("", pod.node.as_str()));
-            !pod.terminating && !pod.silent && node.is_some_and(|node| node.ready)
-        })
+        (self.pods.iter()).filter(|(_, pod)| !pod.terminating && self.is_reachable(pod))
+    }
+
+    fn is_reachable(&self, pod: &CachedPod) -> bool {
+        let node = self.nodes.get(&ObjectId::new("", pod.node.as_str()));
+        !pod.silent && node.is_some_and(|node| node.ready)
+    }
+
+    /// Gateway pods that can still serve their open connections, even if they are terminating or not ready.
+    #[must_use]
+    pub fn living_pods(&self) -> BTreeSet<String> {
+        let living = (self.pods.iter()).filter(|(_, pod)| pod.gateway_runs && self.is_reachable(pod));
+        living.map(|(id, _)| id.name.clone()).collect()
+    }
+
+    /// Gateway pods that are terminating.
+    #[must_use]
+    pub fn stopping_pods(&self) -> BTreeSet<String> {
+        let stopping = self.pods.iter().filter(|(_, pod)| pod.terminating);
+        stopping.map(|(id, _)| id.name.clone()).collect()
     }
 
     /// The gateway pods that another one has marked, each with its node.

@@ -36,7 +36,7 @@ pub enum Consumer {
 pub struct OwnEndpoint {
     pub address: IpAddr,
     /// Ready, or terminating and still serving. kube-proxy uses a terminating endpoint only if the port has no ready one.
-    /// Endpoints that are not ready are omitted.
+    /// Endpoints that are not ready are omitted, except in a [closed](OwnSlice::closed) slice.
     pub readiness: Readiness,
     /// Hostname, if it has one.
     pub hostname: Option<String>,
@@ -82,6 +82,22 @@ impl OwnSlice {
     #[must_use]
     pub fn namespace(&self) -> &Namespace {
         &self.import.namespace
+    }
+
+    /// The same slice, but its endpoints get no new connections. Cilium would break their open ones if the slice were deleted.
+    #[must_use]
+    pub fn closed(&self) -> Self {
+        let mut slice = self.clone();
+        for endpoint in &mut slice.endpoints {
+            endpoint.readiness = Readiness::NotReady;
+        }
+        slice
+    }
+
+    /// Whether it is the result of [`Self::closed`].
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        (self.endpoints.first()).is_some_and(|endpoint| endpoint.readiness == Readiness::NotReady)
     }
 
     /// Parses an observed slice. None if Tombolo did not write it or if it was made unreadable. An unreadable slice is
@@ -182,9 +198,10 @@ fn port_manifest(own: &OwnPort) -> Value {
 
 fn endpoint_manifest(own: &OwnEndpoint) -> Value {
     let ready = own.readiness == Readiness::Ready;
+    let serving = own.readiness != Readiness::NotReady;
     let mut endpoint = json!({
         "addresses": [own.address],
-        "conditions": {"ready": ready, "serving": true, "terminating": !ready},
+        "conditions": {"ready": ready, "serving": serving, "terminating": !ready},
     });
     let texts = [
         ("hostname", own.hostname.as_deref().unwrap_or_default()),
@@ -209,6 +226,7 @@ fn endpoint(observed: &ApiEndpoint) -> Option<OwnEndpoint> {
     let readiness = match (conditions.ready?, conditions.serving?, conditions.terminating?) {
         (true, true, false) => Readiness::Ready,
         (false, true, true) => Readiness::Terminating,
+        (false, false, true) => Readiness::NotReady,
         _ => return None,
     };
     let zone = observed.zone.clone().unwrap_or_default();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::snapshot::GatewayPort;
-use tombolo_discovery::platform::AssignmentProblem;
+use tombolo_discovery::platform::{AssignmentProblem, ImportState};
 
 use super::PlanInput;
 use crate::objects::{Consumer, OwnService, Role};
@@ -72,6 +72,17 @@ pub(super) fn update(
         }
     }
     assignment
+}
+
+/// The numbers of the ports that the import requires, as far as its Services record them.
+pub(super) fn required_numbers(input: &PlanInput<'_>, state: &ImportState) -> BTreeSet<(Protocol, u16)> {
+    let number = |port: &GatewayPort| {
+        let number = service_of(input, port)?
+            .gateway_ports
+            .get(&(port.protocol, port.port))?;
+        Some((port.protocol, *number))
+    };
+    state.required.gateway_ports.iter().filter_map(number).collect()
 }
 
 fn service_of<'a>(input: &'a PlanInput<'_>, port: &GatewayPort) -> Option<&'a OwnService> {

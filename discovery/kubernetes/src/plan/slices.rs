@@ -1,5 +1,6 @@
 //! Plans the EndpointSlices of one import: which ones to write, which replica writes them, and in which order.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -8,7 +9,7 @@ use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
 use tombolo_discovery::detour::Detour;
 use tombolo_discovery::platform::ImportState;
 
-use super::{Action, PlanInput, ReplicaRole, delete_slice, is_headless, port_names};
+use super::{Action, PlanInput, ReplicaRole, delete_slice, gateway_ports, is_headless, port_names};
 use crate::desired::failover::copy_for;
 use crate::desired::gateway_union::{is_union, unite};
 use crate::desired::is_directly_reachable;
@@ -34,7 +35,7 @@ enum Writer {
     Leader { local: bool },
     /// This replica, because the slice lists its own gateway.
     OwnPod,
-    /// Another replica. If its pod is `missing`, the leader deletes the slice.
+    /// Another replica. If its pod is `missing`, the leader closes or deletes the slice.
     OtherPod { missing: bool },
     /// A replica that does not answer. It may hold the Lease for seconds, so any other one deletes the slice.
     SilentPod,
@@ -185,13 +186,44 @@ fn desired(input: &PlanInput<'_>, state: &ImportState) -> Option<BTreeMap<String
         .map(|observed| &observed.object)
         .filter(|slice| writer(input, state, slice) == Writer::OtherPod { missing: false })
         .cloned();
+    slices.extend(of_others);
+    slices.extend(closed_slices(input, state, &slices));
+
     Some(
         slices
             .into_iter()
-            .chain(of_others)
             .map(|slice| (slice.name.clone(), slice))
             .collect(),
     )
+}
+
+/// Closes the slices of living gateways that are not among the `open` ones, so that their connections go on.
+///
+/// Only an existing slice is closed. A leader before release 0.7 deletes it, and it must not come back.
+fn closed_slices(input: &PlanInput<'_>, state: &ImportState, open: &[OwnSlice]) -> Vec<OwnSlice> {
+    let open: BTreeSet<_> = open
+        .iter()
+        .map(|one| (&one.consumer, &one.pod, one.family))
+        .collect();
+    // A listed port is never released, so a closed slice must not keep one that the import has lost.
+    let required = LazyCell::new(|| gateway_ports::required_numbers(input, state));
+    let is_exporter = |cluster: &ClusterId| {
+        state.import.clusters.contains_key(cluster) || *cluster == input.view.snapshot.cluster
+    };
+
+    let observed = input.owned.slices.values().map(|observed| &observed.object);
+    let kept = observed.filter(|slice| {
+        slice
+            .pod
+            .as_ref()
+            .is_some_and(|pod| input.living_pods.contains(pod))
+            && matches!(slice.consumer, Consumer::Service(_))
+            && !open.contains(&(&slice.consumer, &slice.pod, slice.family))
+            && slice.source.as_ref().is_none_or(is_exporter)
+            && is_needed(input, state, slice)
+            && (slice.ports.iter()).all(|own| required.contains(&(own.port.protocol, own.port.port)))
+    });
+    kept.map(OwnSlice::closed).collect()
 }
 
 /// The slices for a user's Service that asks for failover. They lead only to other clusters.
@@ -223,6 +255,7 @@ pub(super) fn uses_detour(input: &PlanInput<'_>, state: &ImportState) -> bool {
     let is_detour = |slice: &OwnSlice| {
         slice.source.as_ref() == Some(&input.view.snapshot.cluster)
             && slice.pod.as_ref().is_some_and(|pod| is_available(input, pod))
+            && !slice.is_closed()
     };
     state.detour == Detour::On && slices.any(is_detour)
 }
@@ -259,10 +292,11 @@ fn writer(input: &PlanInput<'_>, state: &ImportState, slice: &OwnSlice) -> Write
     }
 }
 
-/// Whether slices may list the gateway in `pod`. All replicas apply this rule to all pods, including their own, so that they
-/// do not undo each other's writes. If no pod is available, all are kept: their agents may have lost the API server.
+/// Whether the gateway in `pod` may get new connections. All replicas apply this rule to all pods, including their own, so that they
+/// do not undo each other's writes. If no pod is available, all are kept that do not stop: their agents may have lost the API server.
 fn is_available(input: &PlanInput<'_>, pod: &str) -> bool {
-    input.available_pods.is_empty() || input.available_pods.contains(pod)
+    input.available_pods.contains(pod)
+        || (input.available_pods.is_empty() && !input.stopping_pods.contains(pod))
 }
 
 /// Whether `slice` is still needed by the import, regardless of its pod.
@@ -306,7 +340,8 @@ fn routes(slice: &OwnSlice) -> impl Iterator<Item = Route> + '_ {
         (port.name.clone(), port.protocol, port.port)
     });
     let paths: Vec<_> = name_route.into_iter().chain(port_routes).collect();
-    slice.endpoints.iter().flat_map(move |endpoint| {
+    let open = slice.endpoints.iter().filter(|_| !slice.is_closed());
+    open.flat_map(move |endpoint| {
         let all_paths = paths.clone().into_iter();
         all_paths
             .map(|(name, protocol, port)| (slice.consumer.clone(), endpoint.address, name, protocol, port))

@@ -18,6 +18,8 @@ struct Replica {
     leads: bool,
     /// Whether the user's Service asks for failover.
     fails_over: bool,
+    living_pods: BTreeSet<String>,
+    stopping_pods: BTreeSet<String>,
 }
 
 fn replica(pod: &str, leads: bool) -> Replica {
@@ -32,6 +34,8 @@ fn replica(pod: &str, leads: bool) -> Replica {
         served_ports: ServedPorts::default(),
         leads,
         fails_over: false,
+        living_pods: BTreeSet::new(),
+        stopping_pods: BTreeSet::new(),
     }
 }
 
@@ -58,6 +62,8 @@ impl Replica {
             pod: &self.pod,
             served_ports: &self.served_ports,
             available_pods: &pods.iter().map(|pod| (*pod).to_owned()).collect(),
+            living_pods: &self.living_pods,
+            stopping_pods: &self.stopping_pods,
             now: jiff::Timestamp::UNIX_EPOCH,
             failover: self.fails_over.then_some(FailoverService {
                 ports: &ports,

@@ -28,7 +28,7 @@ pub struct Job {
     pub actions: Vec<Action>,
     /// Whether the writes are valid only while this replica leads.
     pub leader_only: bool,
-    /// [`Priority::Withdrawal`] if the job deletes a slice or Service.
+    /// [`Priority::Withdrawal`] if the job has a [withdrawal](Action::is_withdrawal).
     pub priority: Priority,
 }
 
@@ -61,26 +61,6 @@ pub struct JobResult {
 }
 
 impl Reconciler {
-    /// The writes that delete every slice listing the gateway of this pod.
-    #[must_use]
-    pub fn own_gateway_slice_deletions(&self) -> Vec<Action> {
-        let keys = self.cache.all_keys();
-        keys.flat_map(|key| {
-            let own = self.cache.owned_objects(&key);
-            let of_pod = own
-                .slices
-                .into_values()
-                .filter(|observed| observed.object.pod.as_deref() == Some(self.pod.name.as_str()));
-            of_pod
-                .map(|observed| Action::DeleteSlice {
-                    id: ObjectId::new(key.namespace.as_str(), observed.object.name.as_str()),
-                    uid: observed.identity.uid.clone(),
-                })
-                .collect::<Vec<_>>()
-        })
-        .collect()
-    }
-
     /// The next job that is due at `now` and has at least the priority `lowest`. Work items that need no write are completed
     /// immediately.
     pub fn next_job(
@@ -116,12 +96,9 @@ impl Reconciler {
                     .done(&item, ReconcileResult::Failed { retry_after: None }, now, rng);
                 continue;
             }
-            let has_deletions = actions
-                .iter()
-                .any(|action| matches!(action, Action::DeleteSlice { .. } | Action::DeleteService { .. }));
             return Some(Job {
                 leader_only: self.allocator.is_some(),
-                priority: if has_deletions {
+                priority: if actions.iter().any(Action::is_withdrawal) {
                     Priority::Withdrawal
                 } else {
                     Priority::Normal
@@ -246,6 +223,8 @@ impl Reconciler {
             served_ports: self.port_tracker.served_ports(),
             available_pods: self.pod_tracker.pods(),
             silent_pods: self.pod_tracker.silent(),
+            living_pods: &self.living_pods,
+            stopping_pods: &self.stopping_pods,
             now: wall,
         };
         let mut replica_role = match &mut self.allocator {

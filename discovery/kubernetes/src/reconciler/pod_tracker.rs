@@ -1,4 +1,4 @@
-//! The gateway pods that slices may list. A pod that becomes unready stays listed for a grace period. Pure.
+//! The gateway pods that may get new connections. A pod that becomes unready stays listed for a grace period. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ pub struct PodTracker {
 }
 
 impl PodTracker {
-    /// Pods that slices may list.
+    /// Pods that may get new connections.
     #[must_use]
     pub fn pods(&self) -> &BTreeSet<String> {
         &self.pods

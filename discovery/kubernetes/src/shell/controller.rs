@@ -36,7 +36,6 @@ use super::metrics::Metrics;
 use super::own_problems::OwnProblems;
 use super::port_records::read_port_records;
 use super::watches::WatchMessage;
-use super::withdrawal;
 use crate::limit::ConcurrencyLimit;
 use crate::peers::Peer;
 use crate::reconciler::{JobResult, Notice, Observation, PortRecords, Reconciler};
@@ -46,13 +45,6 @@ const WATCH_BATCH: usize = 512;
 
 /// Timeout for reading the records of gateway ports after becoming leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long the shutdown waits for running writes.
-const LAST_JOBS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Delay between the last deleted slice and the end of the process. In this time the kube-proxy of each node applies the
-/// change.
-const SHUTDOWN_DELAY: Duration = Duration::from_secs(2);
 
 /// Delays between attempts to read the records of gateway ports.
 const READ_RETRY_BASE: Duration = Duration::from_millis(200);
@@ -83,6 +75,8 @@ pub(super) struct Controller {
     pub(super) notices: mpsc::Sender<Notice>,
     pub(super) hostnames: watch::Sender<Vec<HostPort>>,
     pub(super) peers: watch::Sender<Vec<Peer>>,
+    /// See [`Reconciler::has_successor`].
+    pub(super) has_successor: watch::Sender<bool>,
     pub(super) problems: watch::Sender<Vec<ClusterProblem>>,
     pub(super) secret_sync: SecretSync,
     pub(super) synced: Blocker,
@@ -115,7 +109,7 @@ struct LoopState {
 }
 
 impl Controller {
-    /// Runs until the drain begins, then removes this replica's gateway from all slices.
+    /// Runs until the drain begins.
     ///
     /// # Errors
     /// If a task that the loop depends on has ended.
@@ -242,30 +236,7 @@ impl Controller {
             }
         }
         self.leadership.end();
-        self.withdraw_own_gateway(&mut state).await;
         Ok(())
-    }
-
-    /// Waits for running jobs, deletes all slices that list this pod's gateway, and gives the nodes time to apply this.
-    async fn withdraw_own_gateway(&mut self, state: &mut LoopState) {
-        // Running writes may still list the gateway.
-        let last_jobs = async {
-            while let Some(job) = state.jobs.join_next().await {
-                if let Ok(outcome) = job {
-                    let now = self.seams.clock.now().into_std();
-                    self.reconciler.finish_job(outcome, now, &mut state.rng);
-                }
-            }
-        };
-        if timeout(LAST_JOBS_TIMEOUT, last_jobs).await.is_err() {
-            tracing::warn!("some writes are still running; cancelling them and shutting down");
-        }
-        state.jobs.shutdown().await;
-        let slices = self.reconciler.own_gateway_slice_deletions();
-        if !slices.is_empty() {
-            withdrawal::withdraw(&self.client, &self.system, &self.limiter, slices).await;
-            tokio::time::sleep(SHUTDOWN_DELAY).await;
-        }
     }
 
     fn now(&self) -> Instant {
@@ -310,6 +281,7 @@ impl Controller {
                 if is_about_pod {
                     self.peers.send_replace(self.reconciler.peers());
                 }
+                self.has_successor.send_replace(self.reconciler.has_successor());
                 if !was_synced && self.reconciler.unsynced_kinds().is_empty() {
                     tracing::info!("the initial lists of all watches are complete");
                     self.synced.mark_ready();

@@ -83,6 +83,8 @@ pub(super) struct Candidate {
     status: watch::Sender<LeaderStatus>,
     /// The agent's view. None until the agent runs.
     view: Option<watch::Receiver<Option<Arc<View>>>>,
+    /// While it is true, this replica leaves the Lease to others.
+    pub(super) has_successor: watch::Sender<bool>,
     failing: bool,
     /// Whether the last round has taken [`REQUEST_TIMEOUT`] or longer.
     was_slow: bool,
@@ -107,6 +109,7 @@ impl Candidate {
             seams,
             status,
             view: None,
+            has_successor: watch::Sender::new(false),
             failing: false,
             was_slow: false,
         };
@@ -192,11 +195,19 @@ impl Candidate {
         self.election.on_read(now - begin);
 
         let yields = self.election.should_yield(self.broker_reachable(), now);
-        let write = match self.election.release().filter(|_| yields) {
+        let steps_aside = *self.has_successor.borrow();
+        if steps_aside {
+            self.election.step_aside(now);
+        }
+        let write = match self.election.release().filter(|_| yields || steps_aside) {
             Some(release) => {
-                tracing::warn!(
-                    "cannot reach a broker with a majority; releasing the lease so that another replica can lead"
-                );
+                if steps_aside {
+                    tracing::info!("this pod is terminating; releasing the lease");
+                } else {
+                    tracing::warn!(
+                        "cannot reach a broker with a majority; releasing the lease so that another replica can lead"
+                    );
+                }
                 self.publish_status();
                 release
             }

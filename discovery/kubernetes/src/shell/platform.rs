@@ -332,6 +332,7 @@ impl Platform for Kubernetes {
                 };
                 tasks.spawn(name_check::run(resolver, reports, seams.clock.clone()));
             }
+            let has_successor = candidate.has_successor.clone();
             let election = tokio::spawn(candidate.run(Some(view.clone()), shutdown.clone()));
 
             let mut scaler = Scaler::new(&client, &system, updates.clone(), metrics.clone(), seams.clone());
@@ -375,6 +376,7 @@ impl Platform for Kubernetes {
                 notices,
                 hostnames,
                 peers,
+                has_successor,
                 problems,
                 synced,
                 informed: Some(informed),

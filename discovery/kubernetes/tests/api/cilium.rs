@@ -8,10 +8,12 @@ use std::process::Command;
 use serde_json::json;
 use tombolo_bed::{Options, Program};
 use tombolo_kubernetes::api::well_known::{SERVICE_NAME, derived_service};
+use tombolo_kubernetes::peers::SILENT_REASON;
 use tombolo_test_support::{Running, within};
 
-use super::member::{Member, SHOP, SOON};
+use super::member::{Member, SHOP, SOON, SYSTEM};
 use super::objects::key;
+use super::replica::Replica;
 use super::{Outside, Stage};
 
 const CHECKOUT: &str = "shop/checkout";
@@ -61,6 +63,34 @@ fn cilium_keeps_the_gateway_when_one_of_two_exporting_clusters_goes() {
     assert!(backends.contains(&gateway), "{gateway} is not in '{backends}'");
 }
 
+#[test]
+#[ignore = "needs an API server; `make cilium` runs it"]
+fn cilium_keeps_a_stopping_gateway_but_no_silent_one() {
+    let stage = Stage::set(Options::default());
+    let east = &stage.east;
+    let [stopping, silent] = ["tombolo-2", "tombolo-3"].map(|pod| east.replica(pod));
+    let mut cilium = Cilium::start(east);
+    let mut is_backend = |replica: &Replica| cilium.knows(&format!("{}:", replica.pod_ip));
+
+    stage.far.export(CHECKOUT, 80, &["10.7.0.1"]);
+    east.until("Cilium knows the gateways", &[true, true], |_| {
+        [&stopping, &silent].map(&mut is_backend)
+    });
+
+    east.terminate(&stopping);
+    east.until("two gateways get new connections", &2, |east| {
+        east.addresses(CHECKOUT, "far").len()
+    });
+
+    // Cilium reads slices in order. When the silent gateway is gone, it has seen the closed slice too.
+    let mut silent = silent;
+    silent.kill_agent();
+    let mark = json!({"conditions": [{"type": "Ready", "status": "False", "reason": SILENT_REASON}]});
+    east.status("v1", "Pod", Some(SYSTEM), "tombolo-3", &mark);
+    east.until("the silent gateway goes", &false, |_| is_backend(&silent));
+    assert!(is_backend(&stopping));
+}
+
 /// The shell of Cilium's load balancer.
 struct Cilium {
     commands: PipeWriter,
@@ -91,10 +121,21 @@ impl Cilium {
 
     /// The rows of a Service in Cilium's table of frontends.
     fn backends(&mut self, service: &str) -> String {
+        let name = format!("{SHOP}/{service} ");
+        let rows = self.show("--columns=ServiceName,Backends", "frontends");
+        rows.lines().filter(|row| row.starts_with(&name)).collect()
+    }
+
+    /// Whether Cilium has a backend at `address` in any state. It keeps the open connections of such a backend.
+    fn knows(&mut self, address: &str) -> bool {
+        self.show("--columns=Address", "backends").contains(address)
+    }
+
+    fn show(&mut self, columns: &str, name: &str) -> String {
         let table = self.table.display();
         write!(
             self.commands,
-            "db/show --columns=ServiceName,Backends --out={table}.part frontends\rmv {table}.part {table}\r"
+            "db/show {columns} --out={table}.part {name}\rmv {table}.part {table}\r"
         )
         .unwrap();
 
@@ -102,8 +143,6 @@ impl Cilium {
             fs::read_to_string(&self.table)
         });
         fs::remove_file(&self.table).unwrap();
-
-        let name = format!("{SHOP}/{service} ");
-        text.lines().filter(|row| row.starts_with(&name)).collect()
+        text
     }
 }

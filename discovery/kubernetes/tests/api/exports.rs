@@ -301,3 +301,27 @@ fn an_import_waits_for_its_namespace() {
     });
     stage.replica.stop_agent();
 }
+
+/// In a zonal shift, EKS removes the endpoints of one zone from the EndpointSlices. Their pods stay ready.
+#[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
+fn imports_follow_a_zonal_shift() {
+    const WEB: &str = "shop/web";
+    let stage = Stage::set(Options::default());
+    let Stage { east, far, .. } = &stage;
+    let all = [("10.1.0.1", "us-east-1a"), ("10.1.0.2", "us-east-1b")];
+    east.export(WEB, &[]);
+
+    for listed in [&all[..], &all[1..], &all[..]] {
+        let endpoint = |(ip, zone): &(&str, &str)| json!({"addresses": [ip], "zone": zone, "conditions": {"ready": true}});
+        let patch = json!({"endpoints": Vec::from_iter(listed.iter().map(endpoint))});
+        east.edit("discovery.k8s.io/v1", "EndpointSlice", "shop", "web-ipv4", &patch);
+
+        let ips = Vec::from_iter(listed.iter().map(|(ip, _)| (*ip).to_owned()));
+        east.until("the other cluster follows", &ips, |_| far.sees(WEB, "east"));
+        let places = Vec::from_iter(ips.iter().map(|ip| format!("{ip}:8080")));
+        east.until("the own import follows", &places, |east| {
+            east.addresses(WEB, "east")
+        });
+    }
+}

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kube::api::{ApiResource, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use kube::core::{GroupVersionKind, NamespaceResourceScope};
 use kube::{Api, Resource};
@@ -247,11 +247,25 @@ fn slices(name: &str, endpoints: &[&str]) -> Vec<Value> {
     used.map(slice).collect()
 }
 
-/// The addresses with their ports in `slices`, sorted.
+/// The endpoints of `slice` that can get new connections.
+pub(crate) fn serving(slice: &EndpointSlice) -> impl Iterator<Item = &Endpoint> {
+    let is_closed = |endpoint: &Endpoint| {
+        endpoint
+            .conditions
+            .as_ref()
+            .is_some_and(|is| is.serving == Some(false))
+    };
+    slice
+        .endpoints
+        .iter()
+        .filter(move |endpoint| !is_closed(endpoint))
+}
+
+/// The serving addresses with their ports in `slices`, sorted.
 pub(crate) fn addresses(slices: &[EndpointSlice]) -> Vec<String> {
     let mut found = Vec::new();
     for slice in slices {
-        for endpoint in &slice.endpoints {
+        for endpoint in serving(slice) {
             for port in slice.ports.iter().flatten() {
                 found.push(format!(
                     "{}:{}",

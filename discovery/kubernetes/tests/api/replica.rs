@@ -98,6 +98,17 @@ impl Member {
         self.status("v1", "Pod", Some(SYSTEM), &replica.pod, &status);
     }
 
+    /// Deletes the pod of `replica`. It stays, because there is no kubelet.
+    pub(crate) fn terminate(&self, replica: &Replica) {
+        self.delete("v1", "Pod", Some(SYSTEM), &replica.pod);
+    }
+
+    /// Removes the pod of `replica`, as a kubelet does when its containers have ended.
+    pub(crate) fn remove(&self, replica: &Replica) {
+        let words = ["delete", "pod", &replica.pod, "--namespace", SYSTEM, "--force"];
+        self.plane.run_kubectl(&words).unwrap();
+    }
+
     /// The pod that holds the Lease; empty when nobody does.
     pub(crate) fn leader(&self) -> String {
         let lease: Option<Lease> = self.get(SYSTEM, LEASE);

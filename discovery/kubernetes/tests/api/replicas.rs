@@ -13,6 +13,7 @@ use tombolo_kubernetes::api::well_known::{
 
 use super::Stage;
 use super::member::{Member, SHOP};
+use super::objects::serving;
 
 /// A local endpoint waits for no leader: patience of a standby, and one write (`reconciler::STANDBY_GRACE`).
 const LOCAL: Duration = Duration::from_secs(1);
@@ -43,17 +44,14 @@ impl Standing {
             );
         }
         for slice in member.list::<EndpointSlice>(SHOP, MCS_SERVICE_NAME) {
-            let labels = slice.metadata.labels.unwrap();
+            let labels = slice.metadata.labels.as_ref().unwrap();
             let text = |label: &str| labels.get(label).cloned().unwrap_or_default();
             let place = (
                 text(MCS_SERVICE_NAME),
                 text(MCS_SOURCE_CLUSTER),
                 text(GATEWAY_POD),
             );
-            let endpoints = slice
-                .endpoints
-                .into_iter()
-                .map(|endpoint| endpoint.addresses[0].clone());
+            let endpoints = serving(&slice).map(|endpoint| endpoint.addresses[0].clone());
             standing.slices.entry(place).or_default().extend(endpoints);
         }
         standing.slices.retain(|_, addresses| !addresses.is_empty());
@@ -282,10 +280,19 @@ fn a_replica_that_ends_lets_go_first() {
     let second_alone = BTreeMap::from([("tombolo-2".to_owned(), 10)]);
     east.until("both gateways", &both, pods_named);
 
-    first.stop_agent();
-    assert_eq!(pods_named(east), second_alone, "its slices go before it does");
+    east.terminate(first);
     let took = east.until("another leader", &"tombolo-2".to_owned(), Member::leader);
-    println!("the other replica led {took:?} after the first one ended");
+    println!("the other replica led {took:?} after the first one began to terminate");
+    east.until("one gateway for new connections", &second_alone, pods_named);
+    let listed = |east: &Member| {
+        east.list::<EndpointSlice>(SHOP, &format!("{GATEWAY_POD}=tombolo-1"))
+            .len()
+    };
+    assert_eq!(listed(east), 10, "its open connections go on");
+
+    first.stop_agent();
+    east.remove(first);
+    east.until("no slice of the ended pod", &0, listed);
     far.export("shop/more", 80, &["10.2.0.1"]);
     east.until("an import of the new leader", &1, |east| {
         east.addresses("shop/more", "far").len()
@@ -294,6 +301,7 @@ fn a_replica_that_ends_lets_go_first() {
     east.until("its end", &true, |east| east.is_gone("shop/more"));
 
     first.start_agent();
+    east.pod(first, true);
     east.until("both gateways again", &both, pods_named);
     // The gateway of a pod dies, and its kubelet says so.
     first.kill_gateway();

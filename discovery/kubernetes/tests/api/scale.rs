@@ -17,6 +17,7 @@ use tombolo_test_support::within;
 use super::clusterset::Clusterset;
 use super::member::{Member, SOON};
 use super::objects::exported;
+use super::objects::serving;
 use super::replica::Replica;
 use super::sightings::Sightings;
 use super::{Stage, show_logs};
@@ -137,8 +138,9 @@ fn no_gateway_port_serves_two_services_and_a_lost_gateway_is_soon_named_nowhere(
     let mut second = east.replica("tombolo-2");
     let services = Sightings::<Service>::start(east, &format!("{MANAGED_BY}={TOMBOLO}"));
     let slices = Sightings::<EndpointSlice>::start(east, GATEWAY_POD);
-    let named =
-        |pod: &str| slices.count(|slice| slice.labels()[GATEWAY_POD] == pod && !slice.endpoints.is_empty());
+    let named = |pod: &str| {
+        slices.count(|slice| slice.labels()[GATEWAY_POD] == pod && serving(slice).next().is_some())
+    };
     let wait = |what: &str, counts: (usize, usize)| {
         within(LONG, what, || {
             let found = (named("tombolo-1"), named("tombolo-2"));

@@ -166,6 +166,8 @@ impl Sim {
             pod: &replica.pod,
             served_ports: &replica.served_ports,
             available_pods: &PODS.map(str::to_owned).into(),
+            living_pods: &PODS.map(str::to_owned).into(),
+            stopping_pods: &BTreeSet::new(),
             now: jiff::Timestamp::from_millisecond(self.now_ms.try_into().unwrap()).unwrap(),
             failover: None,
         };

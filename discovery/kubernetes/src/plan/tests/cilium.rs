@@ -34,6 +34,7 @@ struct CiliumCluster {
     known: BTreeSet<Backend>,
     /// The backends that Cilium has removed, even if only for a moment.
     removed: BTreeSet<Backend>,
+    available: Vec<&'static str>,
 }
 
 impl CiliumCluster {
@@ -41,6 +42,7 @@ impl CiliumCluster {
         let mut replicas = [replica(PODS[0], true), replica(PODS[1], false)];
         for replica in &mut replicas {
             replica.fails_over = true;
+            replica.living_pods = PODS.map(str::to_owned).into();
         }
 
         Self {
@@ -49,6 +51,7 @@ impl CiliumCluster {
             by_slice: BTreeMap::new(),
             known: BTreeSet::new(),
             removed: BTreeSet::new(),
+            available: PODS.into(),
         }
     }
 
@@ -73,7 +76,7 @@ impl CiliumCluster {
             for at in 0..PODS.len() {
                 let replica = &mut self.replicas[at];
                 replica.bind(&self.server);
-                let plan = replica.plan(&self.server, view, &PODS, false);
+                let plan = replica.plan(&self.server, view, &self.available, false);
                 if let Some((count, _)) = replica.allocator.next_record(0) {
                     replica.allocator.record_stored(count);
                 }
@@ -89,6 +92,16 @@ impl CiliumCluster {
             }
         }
         panic!("planning never ends");
+    }
+
+    /// How many backends get new connections.
+    fn open(&self) -> usize {
+        let owned = self.server.cache.owned_objects(&key("shop/web"));
+        let open = owned
+            .slices
+            .values()
+            .filter(|observed| !observed.object.is_closed());
+        open.map(|observed| backends(&observed.object).len()).sum()
     }
 
     /// The backends in all slices, each as often as it is listed.
@@ -135,6 +148,56 @@ fn gateways_stay_backends_when_a_cluster_is_lost_or_a_detour_ends() {
     }
 }
 
+/// `north` exports the service at these ports, without a ready endpoint.
+fn without_ready_server(ports: &[tombolo_clusterset::ServicePort]) -> View {
+    let mut import = import(ports);
+    serve(&mut import, "north", vec![slice("a", ports, &[])]);
+    view(snapshot(&[("north", "wan")]), vec![import])
+}
+
+#[test]
+fn gateways_stay_backends_while_no_server_is_ready() {
+    let served = exported(None, &["north"], false);
+    let mut cluster = CiliumCluster::new();
+    cluster.settle(&served);
+
+    cluster.settle(&without_ready_server(&http()));
+    assert_eq!((cluster.known.len(), cluster.open()), (4, 0));
+    cluster.settle(&served);
+    assert_eq!((cluster.open(), cluster.removed.len()), (4, 0));
+
+    cluster.settle(&without_ready_server(&[port("other", Tcp, 81)]));
+    assert_eq!(
+        cluster.known.len(),
+        0,
+        "a port that the import has lost is released"
+    );
+    cluster.settle(&without_ready_server(&http()));
+    assert_eq!(cluster.known.len(), 0, "no slice is created closed");
+}
+
+#[test]
+fn a_stopping_gateway_stays_a_backend_while_it_lives() {
+    let served = exported(None, &["north"], false);
+    let mut cluster = CiliumCluster::new();
+    cluster.settle(&served);
+
+    for (stopping, open) in [(PODS[1], 2), (PODS[0], 0)] {
+        cluster.available.retain(|pod| *pod != stopping);
+        for replica in &mut cluster.replicas {
+            replica.stopping_pods.insert(stopping.to_owned());
+        }
+        cluster.settle(&served);
+        assert_eq!((cluster.open(), cluster.removed.len()), (open, 0), "{stopping}");
+    }
+
+    for replica in &mut cluster.replicas {
+        replica.living_pods.remove(PODS[1]);
+    }
+    cluster.settle(&served);
+    assert_eq!(cluster.known.len(), 2);
+}
+
 #[test]
 fn endpoint_that_moves_to_another_slice_stays_a_backend() {
     let mut cluster = CiliumCluster::new();
@@ -150,8 +213,9 @@ fn endpoint_that_moves_to_another_slice_stays_a_backend() {
 fn views() -> impl Strategy<Value = View> {
     let near_slice = prop::option::of(prop::sample::select(vec!["a", "b"]));
     let remote = prop::sample::subsequence(vec!["north", "west"], 0..=2);
-    (near_slice, remote, any::<bool>())
-        .prop_map(|(near_slice, remote, has_detour)| exported(near_slice, &remote, has_detour))
+    let served = (near_slice, remote, any::<bool>())
+        .prop_map(|(near_slice, remote, has_detour)| exported(near_slice, &remote, has_detour));
+    prop_oneof![4 => served, 1 => Just(without_ready_server(&http()))]
 }
 
 proptest! {
