@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tombolo_daemon::supervise::TaskResult;
 use tombolo_pool::links::{LACKS_BBR, Target};
 use tombolo_pool::{Dialler, Notice, View};
 use tombolo_proxy::upstream::Links;
-use tombolo_tunnel::Tunnel;
+use tombolo_tunnel::{Endpoint, Tunnel};
 use tombolo_wire::convert::LinkReport;
 use tombolo_wire::local::LinkTable;
 use tracing::info;
@@ -28,6 +29,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// The task that owns the links.
 pub(super) struct Peers {
     pub(super) context: Arc<Context>,
+    pub(super) endpoint: Endpoint,
     pub(super) dialler: Dialler,
     pub(super) meter: LoadMeter,
     pub(super) inbound: mpsc::Receiver<Tunnel>,
@@ -38,7 +40,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// Runs until the drain begins. Tunnels that are open then stay open for their flows.
+    /// Runs until the drain of the tunnels begins. Those that are open then stay open for their flows.
     pub(super) async fn run(mut self) -> TaskResult {
         let context = Arc::clone(&self.context);
         let mut snapshots = context.snapshots.receiver();
@@ -50,7 +52,7 @@ impl Peers {
         loop {
             let mut is_measured = false;
             tokio::select! {
-                () = context.shutdown.drain() => {}
+                () = self.endpoint.until_draining() => {}
                 changed = snapshots.changed() => {
                     changed?;
                     if let Some(snapshot) = snapshots.borrow_and_update().clone() {
@@ -66,7 +68,9 @@ impl Peers {
             }
 
             // A drain closes this gateway's tunnels. It must not report the other clusters as down.
-            if context.shutdown.is_draining() {
+            if self.endpoint.until_draining().now_or_never().is_some() {
+                // Nor can it know that they stay up. In a gap of its own network, it would reset flows in favour of one of them.
+                self.links.send_replace(Arc::default());
                 return Ok(());
             }
 

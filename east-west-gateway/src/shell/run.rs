@@ -219,6 +219,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
 
     let peers = Peers {
         context: Arc::clone(&context),
+        endpoint: endpoint.clone(),
         dialler: Dialler::new(pool, endpoint.clone(), link_settings(&section)),
         meter: LoadMeter::default(),
         inbound: inbound_tunnels,

@@ -61,6 +61,11 @@ async fn a_drain_lets_flows_end_and_resets_the_rest_at_its_deadline() {
         LinkState::Up,
         "the other roles keep the last one"
     );
+    eventually("the gateway itself relies on no link any more", async || {
+        let traffic: serde_json::Value = serde_json::from_str(&aks.http("/traffic").await?).unwrap();
+        traffic["links"]["kind"].is_null().then_some(())
+    })
+    .await;
     eventually("no new connection is accepted", async || {
         TcpStream::connect(vip).await.is_err().then_some(())
     })

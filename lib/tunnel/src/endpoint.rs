@@ -324,6 +324,11 @@ impl Endpoint {
         }
     }
 
+    /// Resolves when [`Self::drain`] or [`Self::close`] has begun.
+    pub async fn until_draining(&self) {
+        self.inner.accepting.cancelled().await;
+    }
+
     /// Closes everything at once.
     pub fn close(&self, reason: &str) {
         self.inner.close(reason);
