@@ -244,7 +244,7 @@ edge: ## The edge in two real clusters under traffic: its rollout, a lost contro
 edge-scale: ## The edge with 5,000 routes: the time until a new one serves, changes under load, memory
 applications: ## nginx, PostgreSQL and Redis behind sidecars with strict mTLS: rollouts, callers' addresses, probes
 node-mode: ipset ## Running pods join node mode, get three new proxies and leave, without a lost call
-node-mode-failures: ipset ## Node mode with crashes, a reboot, pods that cannot join, and 100 deleted pods
+node-mode-failures: ipset ## Node mode with crashes, an eviction, a reboot, pods that cannot join, and 100 deleted pods
 node-mode-clusters: ## Node mode between two clusters: a drain, `verify` and `leave`
 node-mode-installation: ## Adding and removing node mode, with commands and with Helm
 node-mode-servers: ipset ## The tests of sidecars, with the servers in node mode
@@ -311,7 +311,7 @@ platforms: control-planes ## The installation against API servers that imitate A
 	JOBS=4 $(OWN_TESTS)
 
 .PHONY: cilium
-cilium: control-planes ## Cilium's own service logic keeps the gateway when an exporting cluster goes
+cilium: control-planes ## Cilium's own service logic keeps a gateway that stops, or whose exporting cluster goes
 	$(OWN_TESTS)
 
 .PHONY: upgrades

@@ -47,6 +47,50 @@ metadata:
 value: 1000000000
 preemptionPolicy: Never
 description: Gives node agents the first free room, and keeps applications from preempting them.
+{{- if not (include "tombolo.webhook" .) }}
+---
+# The kubelet can evict such an agent, and a waiting pod can take its room. The pods of the node would stay without their proxies.
+# So an agent that is created outside a rollout is critical: it may preempt, and it is never evicted.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicy
+metadata:
+  name: tombolo-node-agent
+  labels:
+    {{- include "tombolo.labels" $ | nindent 4 }}
+spec:
+  failurePolicy: Ignore
+  reinvocationPolicy: Never
+  paramKind: { apiVersion: apps/v1, kind: DaemonSet }
+  matchConstraints:
+    namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: "{{ .Release.Namespace }}-node" } }
+    objectSelector: { matchLabels: { app.kubernetes.io/component: node-agent } }
+    resourceRules:
+      - { apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods] }
+  matchConditions:
+    # The API server's copy of the DaemonSet can be older than the pod.
+    - name: same-template
+      expression: >-
+        object.metadata.labels['pod-template-generation'] == params.metadata.annotations['deprecated.daemonset.template.generation']
+    - name: no-rollout
+      expression: >-
+        params.status.?observedGeneration.orValue(0) == params.metadata.generation &&
+        params.status.?updatedNumberScheduled.orValue(0) == params.status.currentNumberScheduled
+  mutations:
+    - patchType: ApplyConfiguration
+      applyConfiguration:
+        expression: >-
+          Object{spec: Object.spec{priorityClassName: 'system-node-critical', priority: 2000001000, preemptionPolicy: 'PreemptLowerPriority'} }
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicyBinding
+metadata:
+  name: tombolo-node-agent
+  labels:
+    {{- include "tombolo.labels" $ | nindent 4 }}
+spec:
+  policyName: tombolo-node-agent
+  paramRef: { name: tombolo-node-agent, namespace: "{{ .Release.Namespace }}-node", parameterNotFoundAction: Allow }
+{{- end }}
 {{- end }}
 {{- end }}
 ---

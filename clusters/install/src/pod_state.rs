@@ -120,6 +120,15 @@ fn error_in(state: Option<&ContainerState>) -> Option<&str> {
     failed.message.as_deref()?.trim().lines().last()
 }
 
+/// Why `pod` will not work by itself. None if it works, or is still starting.
+pub(crate) fn failure(pod: &Pod) -> Option<String> {
+    match pod_state(pod) {
+        PodState::Waiting(why) if is_restarting(pod) => Some(why),
+        PodState::Stuck(why) | PodState::Failed(why) => Some(why),
+        PodState::Waiting(_) | PodState::Ready | PodState::Succeeded(_) => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

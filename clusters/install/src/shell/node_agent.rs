@@ -1,5 +1,6 @@
 //! Checks the node agents, and finds their objects for deleting.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::StatusCode;
@@ -16,7 +17,7 @@ use super::error::{Error, is_absent, is_forbidden, watch_failed};
 use super::list;
 use super::progress::Progress;
 use crate::objects::{NAME, NODE_AGENT, Object, POD_SECURITY, node_agent_names, node_agent_namespace};
-use crate::pod_state::{PodState, is_restarting, pod_state};
+use crate::pod_state::failure;
 
 /// The longest wait of `join`. A node that is down never gets its agent.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -85,10 +86,9 @@ pub async fn problem(cluster: &Cluster, own_namespace: &str) -> Result<Option<St
             return Ok(Some(format!("{refused} nodes have no pod of the node agent")));
         }
         let pods = Api::<Pod>::namespaced(cluster.client(), &namespace);
-        Ok(list::all(&pods, ListParams::default(), failure)
-            .await?
-            .into_iter()
-            .next())
+        Ok(first_problem(
+            &list::all(&pods, ListParams::default(), Some).await?,
+        ))
     };
     match read.await {
         Err(kube::Error::Api(status)) if status.code == StatusCode::FORBIDDEN.as_u16() => Ok(None),
@@ -138,13 +138,28 @@ fn full_node(pod: Pod) -> Option<String> {
         .pop()
 }
 
-fn failure(pod: Pod) -> Option<String> {
-    let why = match pod_state(&pod) {
-        PodState::Waiting(why) if is_restarting(&pod) => why,
-        PodState::Stuck(why) | PodState::Failed(why) => why,
-        PodState::Waiting(_) | PodState::Ready | PodState::Succeeded(_) => return None,
+/// Why one of the agents `pods` does not work, or why its node has none.
+fn first_problem(pods: &[Pod]) -> Option<String> {
+    let node = |pod: &Pod| pod.spec.as_ref()?.node_name.clone();
+    let failing = |pod| {
+        Some(format!(
+            "the node agent on {} fails: {}",
+            node(pod)?,
+            failure(pod)?
+        ))
     };
-    Some(format!("the node agent on {} fails: {why}", pod.spec?.node_name?))
+    let served: BTreeSet<String> = pods.iter().filter_map(node).collect();
+
+    pods.iter().find_map(failing).or_else(|| {
+        let empty = pods
+            .iter()
+            .cloned()
+            .filter_map(full_node)
+            .find(|full| !served.contains(full))?;
+        Some(format!(
+            "{empty} has no node agent and no room for one, so its pods in node mode have no network"
+        ))
+    })
 }
 
 /// Refuses a namespace that would refuse the agents. Tombolo does not change the pod security level of one that the user has made.

@@ -2,6 +2,7 @@
 
 mod clusters;
 mod connections;
+mod eviction;
 mod failures;
 mod installation;
 

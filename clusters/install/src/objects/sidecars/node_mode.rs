@@ -10,7 +10,7 @@ use super::cel::computed;
 use super::webhook::{WEBHOOK_DOMAIN, webhook};
 use super::{Group, IS_SUPPORTED, Injection, additions, condition, named, new_pods, object, resources};
 use crate::certificate::WebhookKey;
-use crate::objects::Object;
+use crate::objects::{NODE_AGENT, Object};
 
 const POLICY: &str = "MutatingAdmissionPolicy";
 const BINDING: &str = "MutatingAdmissionPolicyBinding";
@@ -37,11 +37,15 @@ pub(in crate::objects) fn policy(injection: &Injection<'_>) -> Vec<Object> {
         .collect()
 }
 
-/// The objects of [`policy`] by name.
+/// The objects of [`policy`] by name, and those of the policy for the priority of node agents.
 pub(super) fn names() -> impl Iterator<Item = Object> {
-    [named(POLICY, OBJECT_NAME)]
-        .into_iter()
-        .chain(GROUPS.map(|group| named(BINDING, &name(group))))
+    [
+        named(POLICY, OBJECT_NAME),
+        named(POLICY, NODE_AGENT),
+        named(BINDING, NODE_AGENT),
+    ]
+    .into_iter()
+    .chain(GROUPS.map(|group| named(BINDING, &name(group))))
 }
 
 /// The webhooks that replace the policy before Kubernetes 1.36.
