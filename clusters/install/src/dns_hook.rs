@@ -55,7 +55,7 @@ pub enum ClusterDns {
     CloudDns,
     /// CoreDNS as a managed add-on of EKS, which overwrites its ConfigMap.
     EksAddon,
-    /// EKS Auto Mode: DNS on the nodes, not configurable.
+    /// EKS Auto Mode: CoreDNS on each node, which a NodeClass configures.
     EksAuto,
     /// Any other DNS server.
     Unknown,
@@ -198,7 +198,7 @@ pub fn plan(state: &DnsState, dns: Servers) -> Result<Plan, HookError> {
                 plan.advice = Some(eks_addon(&corefile));
             }
         }
-        ClusterDns::EksAuto => plan.advice = Some(eks_auto(dns.ready)),
+        ClusterDns::EksAuto => plan.advice = Some(eks_auto(dns)),
         ClusterDns::Unknown => plan.advice = Some(unknown(dns.ready)),
     }
     // The Deployment of CoreDNS serves only the other nodes of such a cluster.
@@ -210,7 +210,7 @@ pub fn plan(state: &DnsState, dns: Servers) -> Result<Plan, HookError> {
         }
     ) && state.has_coredns
     {
-        let all = plan.advice.take().into_iter().chain([eks_auto(dns.ready)]);
+        let all = plan.advice.take().into_iter().chain([eks_auto(dns)]);
         plan.advice = Some(all.collect::<Vec<_>>().join("\n"));
     }
     // On GKE, the node-local cache uses the stub domains of kube-dns automatically.
@@ -349,10 +349,18 @@ pub const LOCAL_DNS: &str = "\
 LocalDNS of AKS answers the pods of this cluster. Its default configuration keeps old answers for up to an hour. Give it the \
 server block for clusterset.local in clusters/aks/README.md, unless it has one";
 
-fn eks_auto(dns: IpAddr) -> String {
+fn eks_auto(servers: Servers) -> String {
+    let dns = servers.ready;
+    let block: String = corefile::block(servers, None)
+        .lines()
+        .map(|line| format!("\n    {line}"))
+        .collect();
     format!(
         "\
-The nodes of EKS Auto Mode have their own DNS server, which cannot be configured. Pods that need {DOMAIN} must ask Tombolo instead:
+Each node of EKS Auto Mode has its own CoreDNS. Put its Corefile into a ConfigMap in {NAMESPACE}, and name that in each NodeClass: \
+https://docs.aws.amazon.com/eks/latest/userguide/auto-coredns.html
+Add this block to the Corefile, with the `bind` line of the main block if that has one:{block}
+If you cannot change the NodeClass, pods that need {DOMAIN} must ask Tombolo instead. All their lookups then depend on it:
   1. let Tombolo forward other names, unless it does. SERVER is the nameserver in /etc/resolv.conf of any pod.
      Run this command again with --values FILE, where FILE contains
        dns: {{ upstreams: [\"SERVER:53\"] }}

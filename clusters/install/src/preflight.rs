@@ -145,6 +145,22 @@ fn minor_number(minor: &str) -> Option<u32> {
     digits.parse().ok()
 }
 
+/// The label of the pods of CoreDNS and of kube-dns.
+pub(crate) const DNS_PODS: &str = "k8s-app=kube-dns";
+
+/// Checks the pods of the cluster's DNS, given why each one `fails`. One that works or starts is enough.
+pub(crate) fn cluster_dns(fails: &[Option<String>]) -> Option<Finding> {
+    let reason = fails
+        .first()?
+        .as_ref()
+        .filter(|_| fails.iter().all(Option::is_some))?;
+    Some(Finding::fail(
+        "dns",
+        format!("no pod of the cluster's DNS works: {reason}"),
+        format!("repair it first; see `kubectl -n kube-system logs -l {DNS_PODS}`"),
+    ))
+}
+
 /// Whether a webhook must add sidecars to pods, because Kubernetes has no MutatingAdmissionPolicy.
 #[must_use]
 pub fn needs_webhook(minor: &str) -> bool {
@@ -332,6 +348,18 @@ mod tests {
 
         let local = brokers(&[answer("127.0.0.1:7400", Some("refused"))]);
         assert!(format!("{local:?}").contains("loopback"), "{local:?}");
+    }
+
+    #[test]
+    fn dns_fails_only_if_all_its_pods_do() {
+        let crash = || Some("CrashLoopBackOff".to_owned());
+
+        assert_eq!(cluster_dns(&[]), None);
+        assert_eq!(cluster_dns(&[crash(), None]), None);
+        assert_eq!(
+            cluster_dns(&[crash(), crash()]).map(|found| found.verdict),
+            Some(Verdict::Fail)
+        );
     }
 
     #[test]

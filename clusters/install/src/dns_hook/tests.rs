@@ -349,6 +349,7 @@ fn other_dns_servers_get_instructions() {
         !of(Platform::GkeAutopilot).contains("--networks"),
         "each cluster needs its own zone"
     );
+    assert!(of(EKS_AUTO_MODE).contains("clusterset.local:53 {") && of(EKS_AUTO_MODE).contains("NodeClass"));
     assert!(of(EKS_AUTO_MODE).contains("nameservers: [\"10.96.0.53\"]"));
     assert!(of(Platform::Other).contains("forward clusterset.local to 10.96.0.53"));
 }

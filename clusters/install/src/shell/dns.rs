@@ -3,18 +3,21 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Service};
-use kube::api::{Api, Patch, PatchParams, PostParams};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
+use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 use super::cluster::Cluster;
 use super::error::{Error, is_conflict, is_forbidden};
+use super::list;
 use super::ownership::read;
 use super::platform;
 use super::progress::Progress;
 use crate::dns_hook::{self, CUSTOM_KEY, DnsState, Edit, NAMESPACE, Plan, Servers};
 use crate::objects::{DNS_FALLBACK_SERVICE, DNS_SERVICE, FIELD_MANAGER};
 use crate::platform::Platform;
+use crate::pod_state::failure;
+use crate::preflight::{self, DNS_PODS, Finding};
 
 /// Maximum number of attempts if another client changes the same ConfigMap.
 const ATTEMPTS: u32 = 5;
@@ -56,6 +59,26 @@ pub async fn hook(
         Ok(plan)
     })
     .await
+}
+
+/// Fails if every pod of the cluster's DNS crashes. No finding also if the account may not see these pods.
+///
+/// # Errors
+/// If the API server does not answer.
+pub(super) async fn check_pods(cluster: &Cluster) -> Result<Option<Finding>, Error> {
+    let api = Api::<Pod>::namespaced(cluster.client(), NAMESPACE);
+    match list::all(&api, ListParams::default().labels(DNS_PODS), |pod| {
+        Some(failure(&pod))
+    })
+    .await
+    {
+        Ok(failures) => Ok(preflight::cluster_dns(&failures)),
+        Err(error) if is_forbidden(&error) => Ok(None),
+        Err(error) => Err(Error::api(
+            format!("list the pods of the DNS in {NAMESPACE}"),
+            &error,
+        )),
+    }
 }
 
 /// Removes `clusterset.local` from the cluster's DNS. Returns true if the user must do something.

@@ -409,6 +409,13 @@ async fn check(
         ..survey.clone()
     };
     let mut findings = survey.findings(&request.options, &request.members);
+    if request.options.dns.hook {
+        findings.extend(
+            dns::check_pods(cluster)
+                .await?
+                .map(|finding| finding.tolerated_if(survey.has_identity)),
+        );
+    }
     if let Some(foreign) = &survey.foreign {
         let finding = foreign.check(&request.stored_options, request.options.namespace.as_str());
         findings.push(finding.map_err(OptionError::from)?);
