@@ -11,6 +11,7 @@ mod publish;
 mod sync;
 mod watch;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -67,6 +68,8 @@ pub struct Broker {
     pub shutdown: Shutdown,
     /// The broker's metrics.
     pub metrics: Metrics,
+    /// The only address at which it serves the API. None behind a load balancer.
+    own_api: Option<SocketAddr>,
     watchers: ConnectionLimit<watch::Watcher>,
     publishers: ConnectionLimit<ClusterId>,
     failed_joins: Mutex<FailedJoins>,
@@ -88,6 +91,7 @@ impl Broker {
         seams: Seams,
         shutdown: Shutdown,
         metrics: Metrics,
+        own_api: Option<SocketAddr>,
     ) -> Self {
         Self {
             group,
@@ -98,6 +102,7 @@ impl Broker {
             seams,
             shutdown,
             metrics,
+            own_api,
             watchers: ConnectionLimit::new(WATCHERS_MAX, WATCHERS_PER_MEMBER),
             publishers: ConnectionLimit::new(PUBLISHERS_MAX, PUBLISHERS_PER_MEMBER),
             failed_joins: Mutex::default(),
@@ -121,8 +126,22 @@ impl Broker {
             write_ms: writes.shortest.map_or(0, millis),
             current_write_ms: writes.current.map_or(0, millis),
             clock_ahead_ms: clock_ahead_ms.unwrap_or_default(),
+            unrecorded_api_address: self
+                .unrecorded_api()
+                .map(|api| api.to_string())
+                .unwrap_or_default(),
             ..self.group.health(self.seams.clock.now())
         }
+    }
+
+    /// The address of its API, if members look for this broker elsewhere. They find one with a DNS name anyway.
+    pub(super) fn unrecorded_api(&self) -> Option<SocketAddr> {
+        let id = self.group.id();
+        let recorded = self.read(|state| {
+            let addresses = state.brokers.active.get(&id)?;
+            (!state.brokers.names.contains_key(&id)).then_some(addresses.api)
+        })?;
+        self.own_api.filter(|own| *own != recorded)
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {

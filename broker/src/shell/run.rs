@@ -98,6 +98,9 @@ macro_rules! limited {
     };
 }
 
+/// How often a broker compares its address with the recorded one.
+const ADDRESS_CHECK_EVERY: Duration = Duration::from_secs(30);
+
 /// Runs one broker until shutdown.
 ///
 /// # Errors
@@ -177,12 +180,14 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         seams.clone(),
         shutdown.clone(),
         metrics.clone(),
+        config.listen.is_none().then_some(config.api),
     ));
 
     let drills = DrillMetrics(Arc::clone(&broker));
     startup.registry().register_collector(Box::new(drills));
 
     let mut tasks = startup.supervise(admin, shutdown.clone(), &seams, state_page(Arc::clone(&group)));
+    tasks.companion("address", infallible(report_new_address(Arc::clone(&broker))));
     let h2: &[&[u8]] = &[b"h2"];
     let tls = server_config_optional_client(
         Arc::clone(&trust),
@@ -307,6 +312,16 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     }
     let _drained = drained?;
     Ok(())
+}
+
+/// Warns as long as members look for this broker at another address.
+async fn report_new_address(broker: Arc<Broker>) {
+    loop {
+        tokio::time::sleep(ADDRESS_CHECK_EVERY).await;
+        if let Some(api) = broker.unrecorded_api() {
+            tracing::warn!(%api, "members know this broker at another address; run `tombolo broker set-address`");
+        }
+    }
 }
 
 async fn hand_over_at_shutdown(group: Arc<Group>, shutdown: Shutdown, afterwards: Shutdown) {

@@ -109,6 +109,9 @@ struct ClusterStatus {
     links: Vec<LinkItem>,
     /// Whether its agent has answered. Brokers know nothing about links.
     links_checked: bool,
+    /// Whether its agent was asked in vain. A finding says why.
+    #[serde(skip)]
+    is_unreachable: bool,
 }
 
 /// A drill. Also printed by `drill show`.
@@ -383,6 +386,7 @@ impl Status {
                     .collect();
                 ClusterStatus {
                     links_checked: view.observed.iter().any(|one| one.cluster.as_str() == cluster.id),
+                    is_unreachable: view.unreachable.iter().any(|(name, _)| *name == cluster.id),
                     cluster,
                     links: own,
                 }
@@ -657,6 +661,13 @@ mod tests {
         );
         view.observed.clear();
         assert!(printed(&view).contains("links were not checked in east, west;"));
+
+        view.unreachable
+            .push(("east".into(), "its API server does not answer".into()));
+        assert!(
+            printed(&view).contains("links were not checked in west;"),
+            "east was named"
+        );
     }
 
     #[test]

@@ -23,6 +23,7 @@ pub(super) fn findings(group: &Group, replies: &[v1::GroupStatusReply]) -> Vec<F
     for reply in replies {
         let mut warnings = Vec::from_iter(leader.and_then(|leader| lost_leader(reply, leader)));
         if let Some(health) = &reply.health {
+            warnings.extend(new_address(health));
             warnings.extend(hanging_disk(health));
             warnings.extend(too_slow(health));
             warnings.extend(leaders_health.and_then(|leaders| other_profile(health, leaders)));
@@ -57,6 +58,16 @@ fn lost_leader(reply: &v1::GroupStatusReply, leader: u64) -> Option<Warning> {
     } else {
         None
     }
+}
+
+fn new_address(health: &v1::BrokerHealth) -> Option<Warning> {
+    let api = &health.unrecorded_api_address;
+    (!api.is_empty()).then(|| {
+        (
+            format!("has moved to {api}, but members look for it at its old address"),
+            "give it the old address again, or run `tombolo broker set-address`; a member that reaches no broker also needs the new one in its `brokers`",
+        )
+    })
 }
 
 fn hanging_disk(health: &v1::BrokerHealth) -> Option<Warning> {
@@ -164,6 +175,10 @@ mod tests {
                 "broker 3: cannot connect to the leader",
             ),
             (after(2, |health| health.is_behind = true), "broker 2: is behind"),
+            (
+                after(1, |health| health.unrecorded_api_address = "10.0.0.9:7400".into()),
+                "broker 1: has moved to 10.0.0.9:7400",
+            ),
             (
                 after(2, |health| health.round_trip_ms = 110),
                 "broker 2: a round trip to the leader takes 110ms",

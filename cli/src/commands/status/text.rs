@@ -149,7 +149,9 @@ fn drain_line(cluster: &ClusterItem, drained: &[DrainedItem]) -> Option<String> 
 }
 
 fn unchecked_links(clusters: &[ClusterStatus]) -> Option<String> {
-    let unchecked = clusters.iter().filter(|status| !status.links_checked);
+    let unchecked = clusters
+        .iter()
+        .filter(|status| !status.links_checked && !status.is_unreachable);
     let ids: Vec<&str> = unchecked.map(|status| status.cluster.id.as_str()).collect();
     (clusters.len() > 1 && !ids.is_empty()).then(|| {
         let ids = shortened_list(&ids, UNCHECKED_SHOWN);
