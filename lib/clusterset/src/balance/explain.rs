@@ -135,6 +135,8 @@ pub struct ClusterExplanation {
     pub steering: Steering,
     /// The progress of its gradual failback, if one runs.
     pub returned_percent: Option<u8>,
+    /// Whether kube-proxy, if there is one, sends calls straight to its pods. It can apply no share then.
+    pub bypasses_gateway: bool,
     /// How many of its endpoints are usually ready, while it has too few.
     pub usually_ready: Option<usize>,
     /// Set if it is cheaper than others, and its calls wait for its pods.
@@ -150,7 +152,12 @@ impl ClusterExplanation {
             self.priority.map(|priority| format!("priority {priority}")),
             self.steering.drain_text(),
             self.returned_percent.map(|percent| {
-                format!("it has returned with fewer pods, and its failback is {percent}% done")
+                let others = if self.bypasses_gateway {
+                    ", but 100% for pods without a sidecar"
+                } else {
+                    ""
+                };
+                format!("it has returned with fewer pods, and its failback is {percent}% done{others}")
             }),
             self.usually_ready
                 .map(|usual| format!("too few of its {usual} pods are ready, so calls spill over")),
@@ -309,6 +316,7 @@ fn explain_clusters(
             verdict: verdict_over(snapshot, id, imported, signals),
             priority: has_priorities.then_some(imported.priority),
             returned_percent: import.history.returning.get(id).copied(),
+            bypasses_gateway: id == &snapshot.cluster && !import.has_detour,
             usually_ready: import.history.usually_ready.filter(|_| id == &snapshot.cluster),
             ramp: import.history.ramps.get(id).copied(),
         })
