@@ -52,6 +52,9 @@ pub(crate) struct Dashboard {
     /// Port of the dashboard at 127.0.0.1; default: a free one
     #[arg(long)]
     pub(crate) port: Option<u16>,
+    /// Address to listen at. A container that publishes the port at 127.0.0.1 of its host needs 0.0.0.0
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    pub(crate) address: std::net::Ipv4Addr,
     /// Only print the address
     #[arg(long)]
     pub(crate) no_browser: bool,

@@ -1,6 +1,7 @@
 //! `tombolo dashboard`: serves the dashboard.
 
 use std::ffi::OsString;
+use std::net::SocketAddrV4;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -37,7 +38,8 @@ pub(crate) async fn run(target: &Target, args: Dashboard) -> Result<()> {
     if let [only] = clusters.as_slice() {
         only.answers::<Report>(report::PATH).await?;
     }
-    let page = bind(target.clone(), clusters, args.port).await?;
+    let address = SocketAddrV4::new(args.address, args.port.unwrap_or(0));
+    let page = bind(target.clone(), clusters, address).await?;
     print_line(&page.url())?;
     eprint_line("Whoever has this address can see the dashboard and start drills. Ctrl-C stops it.");
     if !args.no_browser {
@@ -50,12 +52,17 @@ pub(crate) async fn run(target: &Target, args: Dashboard) -> Result<()> {
 }
 
 /// The page for `clusters`, not served yet.
-pub(crate) async fn bind(target: Target, clusters: Vec<ClusterAccess>, port: Option<u16>) -> Result<Page> {
-    let page = Page::bind(port.unwrap_or(0), Box::new(PageAddress { clusters, target })).await;
+pub(crate) async fn bind(
+    target: Target,
+    clusters: Vec<ClusterAccess>,
+    address: SocketAddrV4,
+) -> Result<Page> {
+    let page = Page::bind(address, Box::new(PageAddress { clusters, target })).await;
     page.with_context(|| {
         format!(
-            "cannot serve the dashboard at port {} of 127.0.0.1; choose another --port, or leave it out",
-            port.unwrap_or(0)
+            "cannot serve the dashboard at port {} of {}; choose another --port, or leave it out",
+            address.port(),
+            address.ip()
         )
     })
 }

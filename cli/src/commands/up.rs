@@ -6,7 +6,8 @@ mod suggestions;
 mod traffic;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::SystemTime;
 
@@ -61,7 +62,10 @@ pub(crate) async fn up(target: &Target, args: &Up) -> Result<ExitCode> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let _lock = lock(&layout)?;
-    let clusters = demo::clusters(args.clusters.as_deref(), Path::new(""), &layout)?;
+    let mut clusters = demo::clusters(args.clusters.as_deref(), Path::new(""), &layout)?;
+    if args.clusters.is_none() {
+        clusters = with_free_ports(clusters, &layout)?;
+    }
     let sites = Site::load_all(&clusters, &layout.cluster_root())?;
     check_addresses(&layout, &sites, u64::from(args.brokers))?;
     check_settings(&layout, &sites, u64::from(args.brokers))?;
@@ -105,6 +109,24 @@ pub(crate) async fn up(target: &Target, args: &Up) -> Result<ExitCode> {
     }
     announce("Stopped; the identities stay in the data directory");
     Ok(ExitCode::SUCCESS)
+}
+
+/// The folder `demo`, or a copy of it without the ports that other programs have taken.
+fn with_free_ports(demo: PathBuf, layout: &Layout) -> Result<PathBuf> {
+    let ports = demo::replacements_of_ports();
+    if ports.is_empty() {
+        return Ok(demo);
+    }
+
+    let copy = layout.root.join("demo-with-free-ports");
+    demo::copy_with_ports(&demo, &copy, &ports)
+        .with_context(|| format!("cannot copy {} to {}", demo.display(), copy.display()))?;
+    for (taken, free) in ports {
+        announce(&warning(&format!(
+            "another program listens at port {taken}, so the demo uses {free}; write that in the manual's commands"
+        )));
+    }
+    Ok(copy)
 }
 
 /// Starts the brokers, joins the clusters, starts them, then waits until all clusters are connected. Returns the dashboard, and
@@ -193,7 +215,12 @@ async fn start(
             .any(|site| site.site.cluster.as_str() == cluster.name())
     };
     let clusters = counting::local(target).into_iter().filter(is_running).collect();
-    let page = dashboard::bind(target.clone(), clusters, None).await?;
+    let page = dashboard::bind(
+        target.clone(),
+        clusters,
+        SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0),
+    )
+    .await?;
     print_line(&format!("\nDashboard: {}", page.url()))?;
 
     let mut traffic = Traffic::default();

@@ -1,6 +1,10 @@
 //! The demo clusters, built into the program for starts outside the repository.
 
+use std::ffi::OsStr;
 use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, TcpListener};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -9,6 +13,9 @@ use crate::layout::Layout;
 
 /// Where `up` looks for clusters without `--clusters`.
 const LOCAL_CLUSTERS: &str = "clusters/local";
+
+/// The ports of the demo's services.
+const PORTS: RangeInclusive<u16> = 8080..=8083;
 
 macro_rules! files {
     ($($name:literal,)*) => {
@@ -59,6 +66,65 @@ pub(crate) fn clusters(chosen: Option<&Path>, here: &Path, layout: &Layout) -> R
     Ok(demo)
 }
 
+/// Each port of the demo that another program has taken on all addresses, with a free one for it.
+pub(crate) fn replacements_of_ports() -> Vec<(u16, u16)> {
+    // No cluster has this address, so only such a program is in the way. Another demo is not.
+    let is_free = |port: &u16| {
+        let bound = TcpListener::bind((Ipv4Addr::new(127, 10, 255, 254), *port));
+        !bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    };
+    let replace = |port| {
+        Some((
+            port,
+            [20_000, 21_000, 22_000]
+                .map(|step| port + step)
+                .into_iter()
+                .find(is_free)?,
+        ))
+    };
+
+    PORTS.filter(|port| !is_free(port)).filter_map(replace).collect()
+}
+
+/// Copies the clusters in `from` to `to`, with other ports.
+pub(crate) fn copy_with_ports(from: &Path, to: &Path, ports: &[(u16, u16)]) -> io::Result<()> {
+    if to.exists() {
+        fs::remove_dir_all(to)?;
+    }
+    fs::create_dir_all(to)?;
+
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let is_text = ["toml", "yaml", "yml", "json"]
+            .map(OsStr::new)
+            .map(Some)
+            .contains(&source.extension());
+
+        // `data` is a cluster's own state, after a start by hand.
+        if source.is_dir() && !source.ends_with("data") {
+            copy_with_ports(&source, &target, ports)?;
+        } else if is_text {
+            fs::write(target, with_ports(&fs::read_to_string(source)?, ports))?;
+        }
+    }
+    Ok(())
+}
+
+fn with_ports(text: &str, ports: &[(u16, u16)]) -> String {
+    let replace = |piece: &str| {
+        let number = piece.trim_end_matches(|letter: char| !letter.is_ascii_digit());
+        let new = ports.iter().find(|(old, _)| number.parse() == Ok(*old));
+        new.map_or_else(
+            || piece.to_owned(),
+            |(_, new)| piece.replacen(number, &new.to_string(), 1),
+        )
+    };
+    text.split_inclusive(|letter: char| !letter.is_ascii_digit())
+        .map(replace)
+        .collect()
+}
+
 /// Writes the demo. After an interruption, the next start writes it again.
 fn write(folder: &Path) -> Result<()> {
     let unfinished = folder.with_extension("new");
@@ -94,6 +160,15 @@ mod tests {
         assert_eq!(fs::read_to_string(&edited).expect("read"), "# edited\n");
         fs::create_dir_all(here.join(LOCAL_CLUSTERS)).expect("a folder");
         assert_eq!(clusters(None), here.join(LOCAL_CLUSTERS));
+    }
+
+    #[test]
+    fn only_whole_numbers_are_replaced() {
+        let text = "listen = \"127.12.1.3:8081\"\ntarget = \"127.12.1.3:18081\"\nports: [8080,8081] # ü 8081";
+        let expected =
+            "listen = \"127.12.1.3:28081\"\ntarget = \"127.12.1.3:18081\"\nports: [8080,28081] # ü 28081";
+
+        assert_eq!(with_ports(text, &[(8081, 28081)]), expected);
     }
 
     #[test]

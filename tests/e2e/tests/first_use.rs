@@ -1,13 +1,15 @@
 //! The first steps of a new user: `up`, a DNS query, an HTTP call, a datagram.
 
 use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use tombolo_test_support::{
-    Clusterset, dig, eventually, http_get, lookup, tcp_bytes, time_limit, udp_exchange, within,
+    Clusterset, HANG_LIMIT, Running, binary, dig, eventually, http_get, isolated, lookup, tcp_bytes,
+    time_limit, udp_exchange, within,
 };
 
 use crate::{AKS, EKS, GKE};
@@ -31,6 +33,38 @@ fn a_new_clusterset_works() {
     remote_backends_are_reached(&clusterset);
     operator_commands_show_the_clusterset(&clusterset);
     random_bytes_do_not_disturb_any_process(&clusterset);
+}
+
+#[test]
+#[ignore = "takes the demo's addresses; `make e2e` runs it"]
+fn the_demo_works_while_other_programs_have_its_ports() {
+    let _others =
+        [8080, 8081, 8082].map(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).expect("it is free"));
+    let folder = tempfile::tempdir().expect("a folder");
+    let log = folder.path().join("up.log");
+
+    let mut up = isolated(binary());
+    up.arg("up").current_dir(folder.path());
+    let _up = Running::start(up.stdout(File::create(&log).expect("a file")));
+    let (printed, _) = within(4 * HANG_LIMIT, "up is ready", || {
+        let printed = fs::read_to_string(&log).expect("it is readable");
+        if printed.contains("Ctrl-C stops everything") {
+            Ok(printed)
+        } else {
+            Err(printed)
+        }
+    });
+
+    assert!(
+        printed.contains("at port 8081, so the demo uses 28081"),
+        "{printed}"
+    );
+    let dns = "127.11.0.10:5353".parse().expect("an address");
+    within(HANG_LIMIT, "a service of another cluster answers", || {
+        let answer = lookup(dns, "invoices.shop.svc.clusterset.local", "A");
+        let ip = answer.addresses().pop().ok_or(answer.rcode)?;
+        http_get(SocketAddr::new(ip, 28081)).map_err(|error| error.to_string())
+    });
 }
 
 #[test]

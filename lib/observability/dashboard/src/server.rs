@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -13,7 +12,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Json, Router};
 use data_encoding::HEXLOWER;
 use serde_json::json;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, ToSocketAddrs};
 use tokio::sync::{Mutex, MutexGuard};
 use tombolo_daemon::seam::clock::unix_ms;
 
@@ -72,12 +71,12 @@ struct Observed {
 }
 
 impl Page {
-    /// Listens at `port` of 127.0.0.1. With 0, the system chooses one.
+    /// Listens at `address`. With the port 0, the system chooses one. Browsers must call 127.0.0.1 in any case.
     ///
     /// # Errors
     /// If the port is in use.
-    pub async fn bind(port: u16, clusterset: Box<dyn Clusterset>) -> io::Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+    pub async fn bind(address: impl ToSocketAddrs, clusterset: Box<dyn Clusterset>) -> io::Result<Self> {
+        let listener = TcpListener::bind(address).await?;
         let shared = Shared {
             secret: new_secret(),
             invitation: parking_lot::Mutex::default(),

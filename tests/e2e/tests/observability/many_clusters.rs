@@ -86,7 +86,7 @@ fn the_map_shows_losses_and_drains_without_overlaps() {
     for clusters in [3, 8, 30] {
         let started = Instant::now();
         let page = runtime
-            .block_on(Page::bind(0, Box::new(MadeUp { clusters, started })))
+            .block_on(Page::bind("127.0.0.1:0", Box::new(MadeUp { clusters, started })))
             .expect("a free port");
         let url = page.url();
         let server = runtime.spawn(page.serve());

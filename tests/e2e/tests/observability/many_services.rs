@@ -147,7 +147,7 @@ impl Clusterset for MadeUp {
 #[ignore = "needs Chromium; `make integrations` runs it"]
 fn the_graph_has_one_edge_for_each_caller_and_service() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let page = Page::bind(0, Box::new(MadeUp(Instant::now())));
+    let page = Page::bind("127.0.0.1:0", Box::new(MadeUp(Instant::now())));
     let page = runtime.block_on(page).expect("a free port");
     let url = page.url();
     runtime.spawn(page.serve());
