@@ -4,24 +4,20 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use tombolo_daemon::token_bucket::TokenBucket;
+
 use crate::limits::{FAILED_JOIN_EXPIRY, FAILED_JOIN_HOSTS_MAX, FAILED_JOINS_MAX};
 
 /// Counts failed joins. Call [`FailedJoins::check`] before a join is processed, and [`FailedJoins::record`] after its
 /// token was refused.
 #[derive(Debug, Default)]
 pub struct FailedJoins {
-    by_source: BTreeMap<IpAddr, Failures>,
+    by_source: BTreeMap<IpAddr, TokenBucket>,
     /// The shared count of all hosts without an entry of their own.
-    others: Option<Failures>,
+    others: Option<TokenBucket>,
 }
 
-/// A count of failures. One failure expires every [`FAILED_JOIN_EXPIRY`].
-#[derive(Debug, Clone, Copy)]
-struct Failures {
-    count: u32,
-    /// When the oldest failure expires.
-    next: Instant,
-}
+const NO_FAILURES: TokenBucket = TokenBucket::new(FAILED_JOINS_MAX, FAILED_JOIN_EXPIRY);
 
 /// Too many joins from one host have failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -37,19 +33,15 @@ impl FailedJoins {
     /// # Errors
     /// [`TooManyFailedJoins`] holds the time to wait.
     pub fn check(&mut self, source: IpAddr, now: Instant) -> Result<(), TooManyFailedJoins> {
-        let others = self
-            .others
-            .as_mut()
-            .filter(|_| !self.by_source.contains_key(&source));
-        let Some(failures) = self.by_source.get_mut(&source).or(others) else {
+        let Some(failures) = self.by_source.get(&source).or(self.others.as_ref()) else {
             return Ok(());
         };
-        failures.drain(now);
-        if failures.count >= FAILED_JOINS_MAX {
-            let wait = failures.next.saturating_duration_since(now);
+
+        let wait = failures.wait(now);
+        if !wait.is_zero() {
             return Err(TooManyFailedJoins { wait });
         }
-        if failures.count == 0 {
+        if failures.is_full(now) {
             self.by_source.remove(&source);
         }
         Ok(())
@@ -58,34 +50,16 @@ impl FailedJoins {
     /// Records a join from `source` that was refused because of its token.
     pub fn record(&mut self, source: IpAddr, now: Instant) {
         if self.by_source.len() >= FAILED_JOIN_HOSTS_MAX && !self.by_source.contains_key(&source) {
-            self.by_source.retain(|_, failures| failures.drain(now) > 0);
+            self.by_source.retain(|_, failures| !failures.is_full(now));
         }
-        let fresh = Failures {
-            count: 0,
-            next: now + FAILED_JOIN_EXPIRY,
-        };
+
         let failures = if self.by_source.len() < FAILED_JOIN_HOSTS_MAX || self.by_source.contains_key(&source)
         {
-            self.by_source.entry(source).or_insert(fresh)
+            self.by_source.entry(source).or_insert(NO_FAILURES)
         } else {
-            self.others.get_or_insert(fresh)
+            self.others.get_or_insert(NO_FAILURES)
         };
-        failures.drain(now);
-        failures.count = failures.count.saturating_add(1);
-    }
-}
-
-impl Failures {
-    /// Removes expired failures and returns the number that remain.
-    fn drain(&mut self, now: Instant) -> u32 {
-        while self.count > 0 && self.next <= now {
-            self.count -= 1;
-            self.next += FAILED_JOIN_EXPIRY;
-        }
-        if self.count == 0 {
-            self.next = now + FAILED_JOIN_EXPIRY;
-        }
-        self.count
+        failures.spend(now);
     }
 }
 

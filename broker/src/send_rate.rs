@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tombolo_daemon::token_bucket::TokenBucket;
 
 /// Average time between two sends under constant change. It is short compared with the latency between continents.
 pub const SEND_INTERVAL: Duration = Duration::from_millis(20);
@@ -14,56 +14,5 @@ pub const SEND_INTERVAL: Duration = Duration::from_millis(20);
 /// Sends allowed without a delay after a quiet period: half a second's worth.
 pub const BURST: u32 = 25;
 
-/// The send rate of one watcher.
-#[derive(Debug, Clone, Copy)]
-pub struct SendRate {
-    /// Earliest time of the next send.
-    next: Instant,
-}
-
-impl SendRate {
-    /// Rate of a watcher that connects at `now`.
-    #[must_use]
-    pub fn new(now: Instant) -> Self {
-        Self {
-            next: full_burst(now),
-        }
-    }
-
-    /// Records a send at `now` and returns the earliest time of the next one.
-    pub fn record_send(&mut self, now: Instant) -> Instant {
-        self.next = self.next.max(full_burst(now)) + SEND_INTERVAL;
-        self.next
-    }
-}
-
-/// The value of `next` that allows a full burst at `now`.
-fn full_burst(now: Instant) -> Instant {
-    now.checked_sub(BURST * SEND_INTERVAL).unwrap_or(now)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_burst_is_sent_at_once_and_constant_changes_at_intervals() {
-        let begun = Instant::now() + Duration::from_secs(3600);
-        let mut rate = SendRate::new(begun);
-        assert!((0..BURST).all(|_| rate.record_send(begun) <= begun));
-        assert_eq!(rate.record_send(begun), begun + SEND_INTERVAL);
-
-        let mut now = begun;
-        for sent in 1..=100 {
-            now = now.max(rate.next);
-            assert_eq!(now, begun + sent * SEND_INTERVAL);
-            rate.record_send(now);
-        }
-        let later = now + 2 * BURST * SEND_INTERVAL;
-        assert!(
-            (0..BURST).all(|_| rate.record_send(later) <= later),
-            "after a quiet time"
-        );
-        assert!(rate.record_send(later) > later, "and no more than that");
-    }
-}
+/// The sends of a new watcher. It waits after each send, so its first one needs a token too.
+pub const NEW_WATCHER: TokenBucket = TokenBucket::new(BURST + 1, SEND_INTERVAL);

@@ -5,6 +5,8 @@
 
 use std::time::{Duration, Instant};
 
+use tombolo_daemon::token_bucket::TokenBucket;
+
 use crate::failure::Failure;
 use crate::queue::Priority;
 
@@ -21,37 +23,25 @@ pub const WITHDRAWAL_RESERVE: u32 = 150;
 /// Time between two requests at the sustained rate.
 const INTERVAL: Duration = Duration::from_nanos(1_000_000_000 / RATE_PER_SECOND as u64);
 
-/// A token bucket with [`BURST`] tokens that refills at [`RATE_PER_SECOND`]. It stores only the time at which it will be
-/// full again (generic cell rate algorithm, ITU-T I.371).
+/// Allows [`BURST`] requests at once, and then [`RATE_PER_SECOND`].
 #[derive(Debug)]
-pub struct TokenBucket {
-    full_at: Instant,
+pub struct RequestRate(TokenBucket);
+
+impl Default for RequestRate {
+    fn default() -> Self {
+        Self(TokenBucket::new(BURST, INTERVAL))
+    }
 }
 
-impl TokenBucket {
-    /// A full bucket.
-    #[must_use]
-    pub fn new(now: Instant) -> Self {
-        Self { full_at: now }
-    }
-
+impl RequestRate {
     /// Takes a token at `now`.
     ///
     /// # Errors
     /// If there is none: how long to wait before the next attempt.
     pub fn take(&mut self, priority: Priority, now: Instant) -> Result<(), Duration> {
-        let allowed = match priority {
-            Priority::Withdrawal => BURST,
-            Priority::Normal => BURST - WITHDRAWAL_RESERVE,
-        };
-        let full_at = self.full_at.max(now);
-        let ahead = full_at.saturating_duration_since(now);
-        match ahead.checked_sub(INTERVAL * (allowed - 1)) {
-            Some(wait) if !wait.is_zero() => Err(wait),
-            _ => {
-                self.full_at = full_at + INTERVAL;
-                Ok(())
-            }
+        match priority {
+            Priority::Withdrawal => self.0.take(now),
+            Priority::Normal => self.0.take_above(WITHDRAWAL_RESERVE, now),
         }
     }
 }
@@ -154,7 +144,7 @@ mod tests {
         );
     }
 
-    fn count_taken(bucket: &mut TokenBucket, priority: Priority, now: Instant) -> u32 {
+    fn count_taken(bucket: &mut RequestRate, priority: Priority, now: Instant) -> u32 {
         (0..2 * BURST)
             .map(|_| u32::from(bucket.take(priority, now).is_ok()))
             .sum()
@@ -163,7 +153,7 @@ mod tests {
     #[test]
     fn burst_is_followed_by_the_rate_with_a_reserve_for_withdrawals() {
         let begin = Instant::now();
-        let mut bucket = TokenBucket::new(begin);
+        let mut bucket = RequestRate::default();
         assert_eq!(
             count_taken(&mut bucket, Priority::Normal, begin),
             BURST - WITHDRAWAL_RESERVE

@@ -28,6 +28,7 @@ pub mod shell;
 pub mod shutdown;
 #[cfg(target_os = "linux")]
 pub mod sock_diag;
+pub mod token_bucket;
 pub mod uds;
 
 pub use ready::Readiness;

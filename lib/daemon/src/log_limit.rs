@@ -5,14 +5,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::token_bucket::TokenBucket;
+
 /// A token bucket for log lines.
 #[derive(Clone, Debug)]
 pub struct LogBudget {
-    burst: u32,
-    refill: Duration,
-    /// Tokens at `filled_at`.
-    tokens: u32,
-    filled_at: Option<Instant>,
+    bucket: TokenBucket,
     suppressed: u64,
 }
 
@@ -31,46 +29,20 @@ pub enum Verdict {
 impl LogBudget {
     /// Allows `burst` lines at once, then one per `refill`. Zero counts as one.
     pub fn new(burst: u32, refill: Duration) -> LogBudget {
-        let burst = burst.max(1);
         LogBudget {
-            burst,
-            refill,
-            tokens: burst,
-            filled_at: None,
+            bucket: TokenBucket::new(burst, refill),
             suppressed: 0,
         }
     }
 
     /// Decides about one line.
     pub fn admit(&mut self, now: Instant) -> Verdict {
-        self.fill(now);
-        if self.tokens == 0 {
+        if self.bucket.take(now.into_std()).is_err() {
             self.suppressed += 1;
             return Verdict::Suppress;
         }
-        self.tokens -= 1;
         Verdict::Write {
             suppressed: std::mem::take(&mut self.suppressed),
-        }
-    }
-
-    fn fill(&mut self, now: Instant) {
-        let Some(filled_at) = self.filled_at.filter(|_| !self.refill.is_zero()) else {
-            self.filled_at = Some(now);
-            self.tokens = self.burst;
-            return;
-        };
-        let earned = now.saturating_duration_since(filled_at).as_nanos() / self.refill.as_nanos();
-        match u32::try_from(earned) {
-            Ok(earned) if earned < self.burst - self.tokens => {
-                self.tokens += earned;
-                // Keep the rest of the interval, which has not earned a token yet.
-                self.filled_at = Some(filled_at + self.refill * earned);
-            }
-            _ => {
-                self.tokens = self.burst;
-                self.filled_at = Some(now);
-            }
         }
     }
 }

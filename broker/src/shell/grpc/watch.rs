@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::{Broker, check_chain};
 use crate::limits::WATCHER_SEND_TIMEOUT;
-use crate::send_rate::SendRate;
+use crate::send_rate;
 use crate::shell::metrics::GaugeGuard;
 use crate::state::{EntryKey, State};
 use crate::watch_events::{EntryValue, all_keys, missed_changes};
@@ -158,7 +158,7 @@ impl EventSender {
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut position = (incarnation, revision);
         let mut is_first = true;
-        let mut rate = SendRate::new(self.broker.seams.clock.now());
+        let mut sends = send_rate::NEW_WATCHER;
         loop {
             // The state is read when it can be sent, so that it is the newest.
             if self.until_room().await.is_err() {
@@ -175,7 +175,12 @@ impl EventSender {
                 return Ok(());
             };
             position = next;
-            tokio::time::sleep_until(rate.record_send(self.broker.seams.clock.now())).await;
+            let now = self.broker.seams.clock.now().into_std();
+            sends.spend(now);
+            let wait = sends.wait(now);
+            if !wait.is_zero() {
+                tokio::time::sleep(wait).await;
+            }
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return Ok(()) },
                 // Also report regularly whether the state is fresh.

@@ -5,21 +5,20 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tombolo_daemon::seam::clock::Clock;
 
-use crate::limit::TokenBucket;
+use crate::limit::RequestRate;
 use crate::queue::Priority;
 
-/// A shared [`TokenBucket`].
+/// A shared [`RequestRate`].
 #[derive(Debug, Clone)]
 pub(super) struct Limiter {
-    bucket: Arc<Mutex<TokenBucket>>,
+    bucket: Arc<Mutex<RequestRate>>,
     clock: Arc<dyn Clock>,
 }
 
 impl Limiter {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
-        let bucket = TokenBucket::new(clock.now().into_std());
         Self {
-            bucket: Arc::new(Mutex::new(bucket)),
+            bucket: Arc::default(),
             clock,
         }
     }

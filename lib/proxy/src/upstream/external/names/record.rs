@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use tombolo_daemon::token_bucket::TokenBucket;
 use tombolo_traffic::egress::Answer;
 
 /// After this time, calls wait for a new answer. The resolver does not tell the TTL.
@@ -63,11 +64,8 @@ pub(super) struct Record {
 }
 
 /// Limits the rate of questions.
-#[derive(Debug, Default)]
-pub(super) struct QueryRate {
-    /// When all questions so far would have begun without a burst.
-    busy_until: Option<Instant>,
-}
+#[derive(Debug)]
+pub(super) struct QueryRate(TokenBucket);
 
 impl Reply {
     /// Whether a query was probably lost. The resolver says "no name" if only the query for the other address
@@ -160,13 +158,18 @@ impl Record {
     }
 }
 
+impl Default for QueryRate {
+    fn default() -> Self {
+        Self(TokenBucket::new(BURST, QUESTION_EVERY))
+    }
+}
+
 impl QueryRate {
     /// How long the next question must wait.
     pub(super) fn pause(&mut self, now: Instant) -> Duration {
-        let busy_until = self.busy_until.map_or(now, |until| until.max(now)) + QUESTION_EVERY;
-        self.busy_until = Some(busy_until);
-
-        busy_until.saturating_duration_since(now + QUESTION_EVERY * BURST)
+        let wait = self.0.wait(now);
+        self.0.spend(now);
+        wait
     }
 }
 
