@@ -14,6 +14,7 @@ pub mod failover;
 pub mod gateway_union;
 pub mod import;
 pub mod locality;
+pub mod policy_state;
 pub mod policy_status;
 pub mod port_names;
 pub mod service;

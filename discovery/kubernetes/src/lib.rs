@@ -14,6 +14,7 @@
 
 pub mod api;
 pub mod cache;
+pub mod conditions;
 pub mod desired;
 pub mod failure;
 #[cfg(test)]

@@ -9,8 +9,10 @@ pub mod pods;
 pub mod service;
 pub mod slice;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition as ApiCondition, ObjectMeta, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition as ApiCondition, ObjectMeta};
 use tombolo_clusterset::model::conditions::Condition;
+
+use crate::conditions::Statement;
 
 pub use import::{OwnImport, OwnImportStatus};
 pub use pods::SelectedPods;
@@ -96,20 +98,13 @@ pub fn with_transition_times(
     now: jiff::Timestamp,
 ) -> Vec<ApiCondition> {
     let conditions = desired.iter().map(|desired| {
-        let condition_type = desired.condition_type.as_str();
-        let status = desired.status.as_str();
-        let unchanged = observed
-            .iter()
-            .find(|observed| observed.type_ == condition_type && observed.status == status);
-        ApiCondition {
-            type_: condition_type.to_owned(),
-            status: status.to_owned(),
-            reason: desired.reason.clone(),
-            message: desired.message.clone(),
-            last_transition_time: unchanged
-                .map_or(Time(now), |observed| observed.last_transition_time.clone()),
-            observed_generation: None,
-        }
+        let statement = Statement {
+            name: desired.condition_type.as_str(),
+            status: desired.status.as_str(),
+            reason: &desired.reason,
+            message: &desired.message,
+        };
+        statement.after(observed, now)
     });
     conditions.collect()
 }

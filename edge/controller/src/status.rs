@@ -59,7 +59,7 @@ pub(crate) fn changes(
     for (class, parameters) in &built.classes {
         write(CLASS, ("", class), &|object, stamp| {
             let accepted = Condition::unless(ACCEPTED, parameters.as_ref().err());
-            json!({ "conditions": stamp.conditions(&object.status, [accepted]) })
+            json!({ "conditions": conditions::merged(stamp, &object.status, [accepted]) })
         });
     }
     let mut routes = BTreeMap::<&Name, Vec<_>>::new();

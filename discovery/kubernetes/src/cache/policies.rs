@@ -12,7 +12,8 @@ use tombolo_traffic_api::kinds::is_only_for_gateways;
 use super::store::{ObjectChange, ObjectId, Store};
 use super::{Cache, Effects, WorkItem};
 use crate::api::plural;
-use crate::desired::policy_status::{CONTROLLER, PolicyState, is_route};
+use crate::desired::policy_state::{PolicyState, is_route};
+use crate::desired::policy_status::CONTROLLER;
 use crate::observe::{self, InvalidObject};
 
 /// A cached policy.

@@ -3,23 +3,20 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
-use tombolo_clusterset::{Namespace, ServiceKey, ServiceName, shortened_list};
+use tombolo_clusterset::{ServiceKey, shortened_list};
 use tombolo_traffic::Kind;
-use tombolo_traffic::backend_port::BackendPort;
 use tombolo_traffic_api::{Defect, Finding};
-use tombolo_traffic_tools::backend_ports;
 use tombolo_traffic_tools::review::parent_path;
+
+use super::policy_state::{PolicyState, is_route};
+use crate::conditions::{Stamp, Statement, status_of};
 
 /// Names Tombolo in the status of routes.
 pub const CONTROLLER: &str = "tombolo.io/mesh";
 
 /// Most entries in `status.parents` (Gateway API).
 const PARENTS_MAX: usize = 32;
-
-/// Longest message of a condition, characters. The API accepts 32,768 bytes.
-const MESSAGE_CHARS: usize = 4_000;
 
 /// Most pods that a message names.
 const PODS_NAMED: usize = 5;
@@ -34,33 +31,6 @@ pub const RESOLVED_REFS: &str = "ResolvedRefs";
 
 /// The reason of [`ACCEPTED`] for an invalid policy.
 pub const INVALID: &str = "UnsupportedValue";
-
-/// The parts of a policy that its status depends on, and the status itself.
-#[derive(Debug, Clone, PartialEq)]
-pub struct PolicyState {
-    /// Changes with every write.
-    pub resource_version: String,
-    generation: i64,
-    parents: Vec<Reference>,
-    backends: Vec<Reference>,
-    backend_ports: Vec<BackendPort>,
-    /// The services in `targetRefs`.
-    targets: Vec<ServiceKey>,
-    /// The names of the Gateways there.
-    gateways: Vec<String>,
-    /// The routes there.
-    routes: Vec<(Kind, String)>,
-    status: Value,
-}
-
-/// A reference of a route to another object.
-#[derive(Debug, Clone, PartialEq)]
-struct Reference {
-    /// As the route has it.
-    written: Value,
-    /// The service that it names, and the port. None if it names an object of another kind.
-    target: Option<(ServiceKey, Option<u16>)>,
-}
 
 /// What is known about a policy.
 #[derive(Debug, Clone, Copy)]
@@ -98,75 +68,6 @@ pub struct Enforcement {
 type Verdict = (bool, &'static str, String);
 
 impl PolicyState {
-    /// Reads an object of `kind`. None for kinds whose status belongs to others.
-    #[must_use]
-    pub fn read(kind: Kind, metadata: &ObjectMeta, data: &Value) -> Option<Self> {
-        if !is_route(kind) && !kind.has_substitute() && kind.group() != Kind::TrafficPolicy.group() {
-            return None;
-        }
-        let namespace = metadata.namespace.as_deref().unwrap_or_default();
-        let list = |value: &Value, field: &str| value[field].as_array().cloned().unwrap_or_default();
-        let spec = &data["spec"];
-        let mut backends = Vec::new();
-        for rule in list(spec, "rules") {
-            backends.extend(list(&rule, "backendRefs"));
-            let filters = list(&rule, "filters").into_iter();
-            let mirrors = filters.map(|filter| filter["requestMirror"]["backendRef"].clone());
-            backends.extend(mirrors.filter(Value::is_object));
-        }
-        let references = |written: Vec<Value>| {
-            let all = written.into_iter();
-            all.map(|written| Reference::read(written, namespace)).collect()
-        };
-        let targets = list(spec, "targetRefs");
-        let backend_ports =
-            Namespace::parse(namespace).map(|namespace| backend_ports::at_sidecars(kind, &namespace, spec));
-        Some(Self {
-            resource_version: metadata.resource_version.clone().unwrap_or_default(),
-            generation: metadata.generation.unwrap_or_default(),
-            parents: references(list(spec, "parentRefs")),
-            backends: references(backends),
-            backend_ports: backend_ports.unwrap_or_default(),
-            targets: targets
-                .iter()
-                .filter_map(|target| read_target(target, namespace))
-                .collect(),
-            gateways: targets
-                .iter()
-                .filter(|target| target["kind"] == "Gateway")
-                .filter_map(|target| target["name"].as_str().map(str::to_owned))
-                .collect(),
-            routes: targets.iter().filter_map(read_route).collect(),
-            status: data.get("status").cloned().unwrap_or_default(),
-        })
-    }
-
-    /// Whether the policy refers to `service`.
-    #[must_use]
-    pub fn names(&self, service: &ServiceKey) -> bool {
-        let mut all = self.parents.iter().chain(&self.backends);
-        self.targets.contains(service)
-            || all.any(|reference| reference.target.as_ref().is_some_and(|(key, _)| key == service))
-    }
-
-    /// The ports that it names in its backends and mirrors.
-    #[must_use]
-    pub fn backend_ports(&self) -> &[BackendPort] {
-        &self.backend_ports
-    }
-
-    /// The Gateways that it targets. They are in its own namespace.
-    #[must_use]
-    pub fn gateways(&self) -> &[String] {
-        &self.gateways
-    }
-
-    /// The routes that it targets, also in its own namespace.
-    #[must_use]
-    pub fn routes(&self) -> &[(Kind, String)] {
-        &self.routes
-    }
-
     /// Whether it has the condition [`UNPROTECTED`].
     #[must_use]
     pub fn has_unprotected_pods(&self) -> bool {
@@ -346,27 +247,17 @@ impl PolicyState {
 
     /// `verdicts` as conditions, after those of others. A condition with an unchanged status keeps its time.
     fn conditions(&self, before: &Value, verdicts: Vec<(&str, Verdict)>, now: jiff::Timestamp) -> Vec<Value> {
-        let before = before.as_array().map_or(&[][..], Vec::as_slice);
-        let is_own = |condition: &&Value| {
-            [ACCEPTED, ENFORCED, UNPROTECTED, RESOLVED_REFS]
-                .iter()
-                .any(|name| condition["type"] == *name)
+        let stamp = Stamp {
+            generation: self.generation,
+            now,
         };
-        let mut conditions: Vec<Value> = before.iter().filter(|known| !is_own(known)).cloned().collect();
-        for (name, (holds, reason, message)) in &verdicts {
-            let status = if *holds { "True" } else { "False" };
-            let unchanged = before
-                .iter()
-                .find(|known| known["type"] == *name && known["status"] == status);
-            let time =
-                unchanged.map_or_else(|| json!(Time(now)), |known| known["lastTransitionTime"].clone());
-            conditions.push(json!({
-                "type": name, "status": status, "reason": reason, "lastTransitionTime": time,
-                "message": message.chars().take(MESSAGE_CHARS).collect::<String>(),
-                "observedGeneration": self.generation,
-            }));
-        }
-        conditions
+        let own = verdicts.iter().map(|(name, (holds, reason, message))| Statement {
+            name,
+            status: status_of(*holds),
+            reason,
+            message,
+        });
+        stamp.merge(before, &[ACCEPTED, ENFORCED, UNPROTECTED, RESOLVED_REFS], own)
     }
 }
 
@@ -390,23 +281,6 @@ fn is_about_backend(finding: &Finding) -> bool {
     finding.defect == Defect::MissingSubset
 }
 
-/// The service that an entry of `targetRefs` names. None for Gateways and routes.
-fn read_target(target: &Value, namespace: &str) -> Option<ServiceKey> {
-    if !matches!(target["kind"].as_str(), None | Some("Service" | "ServiceImport")) {
-        return None;
-    }
-
-    let name = ServiceName::parse(target["name"].as_str()?).ok()?;
-    Some(ServiceKey::new(Namespace::parse(namespace).ok()?, name))
-}
-
-fn read_route(target: &Value) -> Option<(Kind, String)> {
-    let kind = [Kind::HttpRoute, Kind::GrpcRoute]
-        .into_iter()
-        .find(|kind| target["kind"] == kind.as_str())?;
-    Some((kind, target["name"].as_str()?.to_owned()))
-}
-
 fn enforced(pods: &Enforcement) -> Verdict {
     let selected = pods.selected;
     let enforcing = pods.with_sidecar - pods.unconfirmed.len();
@@ -428,39 +302,10 @@ fn enforced(pods: &Enforcement) -> Verdict {
     }
 }
 
-/// Whether objects of `kind` are routes of Gateway API.
-#[must_use]
-pub fn is_route(kind: Kind) -> bool {
-    matches!(kind, Kind::HttpRoute | Kind::GrpcRoute)
-}
-
-impl Reference {
-    /// Reads a reference in `namespace`. The API server has set the default of `group` and `kind`.
-    fn read(written: Value, namespace: &str) -> Self {
-        let text = |field: &str| written[field].as_str();
-        let name = text("name").unwrap_or_default();
-        let name = match (
-            text("group").unwrap_or_default(),
-            text("kind").unwrap_or("Service"),
-        ) {
-            ("" | "core", "Service") | ("multicluster.x-k8s.io", "ServiceImport") => Some(name),
-            ("mesh.tombolo.io", "Subset") => name.split_once('/').map(|(service, _)| service),
-            _ => None,
-        };
-        let key = name.and_then(|name| {
-            let namespace = Namespace::parse(text("namespace").unwrap_or(namespace)).ok()?;
-            Some(ServiceKey::new(namespace, ServiceName::parse(name).ok()?))
-        });
-        let port = written["port"].as_u64().and_then(|port| u16::try_from(port).ok());
-        Self {
-            target: key.map(|key| (key, port)),
-            written,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
     use super::*;
 
     const OK: Review<'_> = Review {

@@ -1,11 +1,9 @@
 //! Conditions as Kubernetes stores them.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tombolo_edge_rules::review::Fault;
-
-/// Longest message, characters. The API accepts 32,768 bytes.
-const MESSAGE_CHARS: usize = 4_000;
+pub(super) use tombolo_kubernetes::conditions::Stamp;
+use tombolo_kubernetes::conditions::{Statement, status_of};
 
 pub(super) const ACCEPTED: &str = "Accepted";
 pub(super) const PROGRAMMED: &str = "Programmed";
@@ -31,36 +29,18 @@ impl Condition {
     }
 }
 
-/// Writes the conditions of one object at one time.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Stamp {
-    pub(super) generation: i64,
-    pub(super) now: jiff::Timestamp,
-}
+/// `own` after the conditions of others in the status `before`.
+pub(super) fn merged(stamp: Stamp, before: &Value, own: impl IntoIterator<Item = Condition>) -> Value {
+    let own = Vec::from_iter(own);
+    let statements = own.iter().map(|Condition { name, holds, why }| Statement {
+        name,
+        status: status_of(*holds),
+        reason: why.reason,
+        message: &why.text,
+    });
 
-impl Stamp {
-    /// `own` after the conditions of others in `before`. One with an unchanged status keeps its time.
-    pub(super) fn conditions(self, before: &Value, own: impl IntoIterator<Item = Condition>) -> Value {
-        let before = items(&before["conditions"]);
-        let is_foreign = |one: &&Value| {
-            ![ACCEPTED, PROGRAMMED, RESOLVED, CONFLICTED, INSECURE]
-                .iter()
-                .any(|name| one["type"] == *name)
-        };
-        let own = own.into_iter().map(|Condition { name, holds, why }| {
-            let status = if holds { "True" } else { "False" };
-            let unchanged = before.iter().find(|one| one["type"] == name && one["status"] == status);
-            json!({
-                "type": name,
-                "status": status,
-                "reason": why.reason,
-                "message": why.text.chars().take(MESSAGE_CHARS).collect::<String>(),
-                "observedGeneration": self.generation,
-                "lastTransitionTime": unchanged.map_or_else(|| json!(Time(self.now)), |one| one["lastTransitionTime"].clone()),
-            })
-        });
-        before.iter().filter(is_foreign).cloned().chain(own).collect()
-    }
+    let names = [ACCEPTED, PROGRAMMED, RESOLVED, CONFLICTED, INSECURE];
+    stamp.merge(&before["conditions"], &names, statements).into()
 }
 
 pub(super) fn items(list: &Value) -> &[Value] {

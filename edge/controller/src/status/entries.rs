@@ -6,7 +6,7 @@ use tombolo_edge_rules::{CONTROLLER, Document, GATEWAY_API};
 use tombolo_traffic::backend_port::{BackendPort, KnownPorts};
 use tombolo_traffic::model::BackendKind;
 
-use super::conditions::{ACCEPTED, Condition, RESOLVED, Stamp, items};
+use super::conditions::{self, ACCEPTED, Condition, RESOLVED, Stamp, items};
 use crate::kinds::{IMPORT, SERVICE};
 use crate::objects::{Object, Objects, ParentStatus};
 
@@ -90,7 +90,7 @@ fn missing_port(port: &BackendPort, objects: &Objects) -> Option<String> {
 
 /// The entries of all controllers. Each keeps its place, so that no two controllers reorder them in turn.
 fn merged(before: &Value, field: &str, mut own: Vec<(Value, [Condition; 2])>, stamp: Stamp) -> Vec<Value> {
-    let entry = |before: &Value, (reference, conditions)| json!({ field: reference, "controllerName": CONTROLLER, "conditions": stamp.conditions(before, conditions) });
+    let entry = |before: &Value, (reference, conditions)| json!({ field: reference, "controllerName": CONTROLLER, "conditions": conditions::merged(stamp, before, conditions) });
     let mut all = Vec::new();
     for old in items(before) {
         if old["controllerName"] != CONTROLLER {

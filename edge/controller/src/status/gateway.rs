@@ -4,7 +4,9 @@ use serde_json::{Value, json};
 use tombolo_edge_rules::review::{Fault, ListenerReview};
 use tombolo_edge_rules::{Document, GATEWAY_API};
 
-use super::conditions::{ACCEPTED, CONFLICTED, Condition, INSECURE, PROGRAMMED, RESOLVED, Stamp, items};
+use super::conditions::{
+    self, ACCEPTED, CONFLICTED, Condition, INSECURE, PROGRAMMED, RESOLVED, Stamp, items,
+};
 use crate::kinds::{DEPLOYMENT, SERVICE};
 use crate::objects::Objects;
 use crate::served::ServedGateway;
@@ -136,7 +138,7 @@ pub(super) fn of_gateway(
     json!({
         "addresses": addresses.collect::<Vec<_>>(),
         "attachedListenerSets": (!review.sets.is_empty()).then(|| sets.count()),
-        "conditions": stamp.conditions(before, conditions.into_iter().chain(insecure)),
+        "conditions": conditions::merged(stamp, before, conditions.into_iter().chain(insecure)),
         "listeners": listeners(served, own, progress, before, stamp),
     })
 }
@@ -162,7 +164,7 @@ pub(super) fn of_set(
     }
     let programmed = Condition::unless(PROGRAMMED, refusal.or_else(|| pending(progress)).as_ref());
     json!({
-        "conditions": stamp.conditions(before, [accepted, programmed]),
+        "conditions": conditions::merged(stamp, before, [accepted, programmed]),
         "listeners": listeners(served, set, progress, before, stamp),
     })
 }
@@ -239,7 +241,7 @@ fn listeners(
             "name": listener.name,
             "supportedKinds": kinds.collect::<Vec<_>>(),
             "attachedRoutes": listener.routes,
-            "conditions": stamp.conditions(before.unwrap_or(&Value::Null), conditions),
+            "conditions": conditions::merged(stamp, before.unwrap_or(&Value::Null), conditions),
         })
     };
     of_owner(served, owner).map(status).collect()

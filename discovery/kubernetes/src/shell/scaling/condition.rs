@@ -1,6 +1,5 @@
 //! Writes the condition `Scalable` of a ServiceExport.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::api::Patch;
 use kube::{Api, Client};
 use serde_json::json;
@@ -8,6 +7,7 @@ use tombolo_clusterset::ServiceKey;
 
 use super::request::{patch_params, request};
 use crate::api::ServiceExport;
+use crate::conditions::{Statement, status_of};
 use crate::failure::Failure;
 use crate::scaling::Status;
 
@@ -32,16 +32,13 @@ pub(super) async fn write(
         .find(|one| one.type_ == TYPE);
 
     let new = status.map(|status| {
-        let value = if status.is_met { "True" } else { "False" };
-        let unchanged = old.as_ref().filter(|old| old.status == value);
-        Condition {
-            type_: TYPE.to_owned(),
-            status: value.to_owned(),
-            reason: status.reason.to_owned(),
-            message: status.message.clone(),
-            last_transition_time: unchanged.map_or(Time(now), |old| old.last_transition_time.clone()),
-            observed_generation: None,
-        }
+        let statement = Statement {
+            name: TYPE,
+            status: status_of(status.is_met),
+            reason: status.reason,
+            message: &status.message,
+        };
+        statement.after(old.as_slice(), now)
     });
     if new == old {
         return Ok(());
