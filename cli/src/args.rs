@@ -47,7 +47,7 @@ pub(crate) use up::Up;
 #[command(name = "tombolo", version, max_term_width = 100)]
 pub(crate) struct Args {
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: GlobalOptions,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -75,7 +75,7 @@ impl Args {
 
 /// Which clusterset a command talks to.
 #[derive(Debug, Clone, ClapArgs)]
-pub(crate) struct Target {
+pub(crate) struct GlobalOptions {
     /// Data directory of a clusterset started by `tombolo up` on this machine
     #[arg(
         long,
@@ -97,7 +97,7 @@ pub(crate) struct Target {
     pub(crate) output: Format,
 }
 
-impl Target {
+impl GlobalOptions {
     /// Whether the flags select another clusterset than that of `tombolo up`.
     pub(crate) fn is_remote(&self) -> bool {
         self.broker.is_some() || self.identity.is_some()

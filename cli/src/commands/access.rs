@@ -14,7 +14,7 @@ use tombolo_traffic::Kind;
 use tombolo_traffic::mtls::Workload;
 use tombolo_traffic_api::{Object, Policies};
 
-use crate::args::{Counted, Target};
+use crate::args::{Counted, GlobalOptions};
 use crate::operator::counting::{ClusterAccess, clusters};
 use crate::operator::local::query_cluster;
 use crate::output::{Tone, paint, print, table, warn};
@@ -55,7 +55,7 @@ enum Pods {
     Kubernetes(Vec<ServingPod>),
 }
 
-pub(crate) async fn preview(target: &Target, files: &[PathBuf], args: Counted) -> Result<ExitCode> {
+pub(crate) async fn preview(target: &GlobalOptions, files: &[PathBuf], args: Counted) -> Result<ExitCode> {
     let mut new = objects(files)?;
     new.retain(|object| object.name.kind.restricts_access() || object.name.kind == Kind::PeerAuthentication);
     ensure!(

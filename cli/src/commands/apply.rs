@@ -7,7 +7,7 @@ use serde::Serialize;
 use tombolo_clusterset::model::settings::{Change, Setting, Settings};
 use tombolo_wire::v1;
 
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::input::Input;
 use crate::operator::settings::{CurrentSettings, apply_settings, current_settings};
 use crate::operator::{BrokerConnector, status_error};
@@ -57,7 +57,7 @@ struct EndedImport {
     importers_count: u64,
 }
 
-pub(crate) async fn run(target: &Target, path: &Path, dry_run: bool) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, path: &Path, dry_run: bool) -> Result<()> {
     let Input { name, bytes } = Input::read(path, FILE_MAX_BYTES)?;
     let file = SettingsFile::parse(&bytes).map_err(|fault| fault.in_file(&name))?;
 

@@ -11,7 +11,7 @@ use tombolo_trust::wrap::{Kek, wrap};
 use tombolo_trust::{CertificateDer, new_key_and_csr};
 use tombolo_wire::v1;
 
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::layout::Layout;
 use crate::operator::known_brokers::remember;
 use crate::operator::{BrokerConnector, certificate_and_roots, status_error};
@@ -51,7 +51,7 @@ pub(crate) fn config_text(
 }
 
 pub(crate) async fn run(
-    target: &Target,
+    target: &GlobalOptions,
     id: u64,
     api: SocketAddr,
     peer: SocketAddr,

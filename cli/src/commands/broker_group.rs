@@ -15,7 +15,7 @@ use tombolo_daemon::address::{DnsName, HostPort};
 use tombolo_wire::v1;
 
 use super::status;
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::layout::Layout;
 use crate::local::control::{Request, ask};
 use crate::operator::known_brokers::remember;
@@ -37,7 +37,7 @@ pub(crate) struct AddressChange {
 }
 
 /// Changes where members and operators reach broker `id`.
-pub(crate) async fn set_address(target: &Target, id: u64, change: AddressChange) -> Result<()> {
+pub(crate) async fn set_address(target: &GlobalOptions, id: u64, change: AddressChange) -> Result<()> {
     let connector = BrokerConnector::from_target(target)?;
     let group = status::group_status(&connector).await?;
     let Some(known) = group.brokers.into_iter().find(|broker| broker.id == id) else {
@@ -126,7 +126,7 @@ pub(crate) async fn send_address(
 }
 
 /// Removes a broker from the group.
-pub(crate) async fn remove(target: &Target, id: u64, force: bool) -> Result<()> {
+pub(crate) async fn remove(target: &GlobalOptions, id: u64, force: bool) -> Result<()> {
     if !force {
         check_majority(&status::brokers(target).await, id)?;
     }
@@ -178,7 +178,7 @@ fn check_majority(brokers: &BTreeMap<u64, bool>, id: u64) -> Result<()> {
 }
 
 /// Stops a broker started by `up` and prevents its restart. Returns false if `up` does not run this broker.
-async fn stop_local_process(target: &Target, id: u64) -> Result<bool> {
+async fn stop_local_process(target: &GlobalOptions, id: u64) -> Result<bool> {
     let layout = Layout::new(&target.data_dir);
     if target.is_remote() || !layout.broker(id).is_dir() {
         return Ok(false);
@@ -196,7 +196,7 @@ async fn stop_local_process(target: &Target, id: u64) -> Result<bool> {
 
 /// Writes a consistent backup. The data goes to a temporary file first, so that `out` is either complete or
 /// missing.
-pub(crate) async fn backup(target: &Target, out: &Path) -> Result<()> {
+pub(crate) async fn backup(target: &GlobalOptions, out: &Path) -> Result<()> {
     let (mut file, temporary) = create_temporary(out)?;
     let written = async {
         let mut client = BrokerConnector::from_target(target)?.connect().await?;

@@ -12,7 +12,7 @@ use tombolo_wire::v1::rotate_root_request::Step;
 use tonic::Code;
 
 pub(crate) use self::chain::Chain;
-use crate::args::{Ca, Target};
+use crate::args::{Ca, GlobalOptions};
 use crate::operator::external::external_trust;
 use crate::operator::known_brokers::address_of;
 use crate::operator::{BrokerConnector, status_error};
@@ -54,7 +54,7 @@ impl From<v1::RotateRootReply> for Rotation {
     }
 }
 
-pub(crate) async fn run(target: &Target, command: Ca) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, command: Ca) -> Result<()> {
     let connector = BrokerConnector::from_target(target)?;
     let is_step = matches!(command, Ca::Rotate { .. });
     let mut rotation = match command {

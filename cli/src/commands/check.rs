@@ -22,7 +22,7 @@ use self::label::LabelItem;
 use super::status;
 use super::status::findings::unencrypted;
 use super::survival::Survival;
-use crate::args::{Counted, Target};
+use crate::args::{Counted, GlobalOptions};
 use crate::finding::Finding;
 use crate::layout::{ClusterAddresses, Layout};
 use crate::operator::applications;
@@ -87,7 +87,7 @@ impl Findings {
     }
 }
 
-pub(crate) async fn run(target: &Target, config: Option<PathBuf>) -> Result<ExitCode> {
+pub(crate) async fn run(target: &GlobalOptions, config: Option<PathBuf>) -> Result<ExitCode> {
     let mut findings = Findings::default();
     let sites = sites(target, config.as_deref(), &mut findings)?;
     for site in &sites {
@@ -114,7 +114,7 @@ pub(crate) async fn run(target: &Target, config: Option<PathBuf>) -> Result<Exit
 }
 
 /// Checks only manifests.
-pub(crate) fn run_files(target: &Target, files: &[PathBuf]) -> Result<ExitCode> {
+pub(crate) fn run_files(target: &GlobalOptions, files: &[PathBuf]) -> Result<ExitCode> {
     report(target, findings_of_files(files)?)
 }
 
@@ -136,7 +136,7 @@ fn findings_of_files(files: &[PathBuf]) -> Result<Findings> {
 }
 
 /// Checks the status and the service mesh of Kubernetes clusters.
-pub(crate) async fn run_mesh(target: &Target, args: Counted) -> Result<ExitCode> {
+pub(crate) async fn run_mesh(target: &GlobalOptions, args: Counted) -> Result<ExitCode> {
     let mut findings = Findings::default();
     for cluster in clusters(target, &args.clusters).await? {
         mesh::check(&cluster, args.namespace.as_ref(), &mut findings).await?;
@@ -177,7 +177,7 @@ pub(super) async fn findings_of_mesh(cluster: &ClusterAccess) -> Result<Vec<Find
 }
 
 /// Checks the objects of Istio in Kubernetes clusters, which need not have joined.
-pub(crate) async fn run_istio(target: &Target, args: Counted) -> Result<ExitCode> {
+pub(crate) async fn run_istio(target: &GlobalOptions, args: Counted) -> Result<ExitCode> {
     let mut findings = Findings::default();
     for cluster in clusters(target, &args.clusters).await? {
         istio::check(&cluster, args.namespace.as_ref(), &mut findings).await?;
@@ -185,7 +185,7 @@ pub(crate) async fn run_istio(target: &Target, args: Counted) -> Result<ExitCode
     report(target, findings)
 }
 
-fn report(target: &Target, findings: Findings) -> Result<ExitCode> {
+fn report(target: &GlobalOptions, findings: Findings) -> Result<ExitCode> {
     let Findings {
         checked,
         found,
@@ -232,7 +232,7 @@ fn text(outcome: &CheckResult) -> String {
 }
 
 /// The configurations to check: the given file, or all clusters in the data directory.
-fn sites(target: &Target, config: Option<&Path>, findings: &mut Findings) -> Result<Vec<Site>> {
+fn sites(target: &GlobalOptions, config: Option<&Path>, findings: &mut Findings) -> Result<Vec<Site>> {
     let mut loaded = Vec::new();
     if let Some(config) = config {
         // If the file belongs to a cluster started by `up`, use that cluster's data directory.

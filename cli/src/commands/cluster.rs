@@ -5,12 +5,12 @@ use tombolo_wire::convert::label_messages;
 use tombolo_wire::v1;
 
 use super::get::Clusters;
-use crate::args::{ClusterSet, Target};
+use crate::args::{ClusterSet, GlobalOptions};
 use crate::operator::view::View;
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::print;
 
-pub(crate) async fn set(target: &Target, args: ClusterSet) -> Result<()> {
+pub(crate) async fn set(target: &GlobalOptions, args: ClusterSet) -> Result<()> {
     let is_member = View::gather(target)
         .await?
         .records

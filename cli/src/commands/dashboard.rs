@@ -12,7 +12,7 @@ use tombolo_observability::report::{self, Report};
 
 use super::refusals::Refusals;
 use super::{proofs, risks};
-use crate::args::{Dashboard, Target};
+use crate::args::{Dashboard, GlobalOptions};
 use crate::interrupt::interrupted;
 use crate::operator::BrokerConnector;
 use crate::operator::counting::{ClusterAccess, clusters};
@@ -29,10 +29,10 @@ const KUBERNETES_WINDOW: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 struct PageAddress {
     clusters: Vec<ClusterAccess>,
-    target: Target,
+    target: GlobalOptions,
 }
 
-pub(crate) async fn run(target: &Target, args: Dashboard) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: Dashboard) -> Result<()> {
     let clusters = clusters(target, &args.clusters).await?;
     // A wrong context or a missing permission is best said here. Other clusters may be down, which the page shows.
     if let [only] = clusters.as_slice() {
@@ -53,7 +53,7 @@ pub(crate) async fn run(target: &Target, args: Dashboard) -> Result<()> {
 
 /// The page for `clusters`, not served yet.
 pub(crate) async fn bind(
-    target: Target,
+    target: GlobalOptions,
     clusters: Vec<ClusterAccess>,
     address: SocketAddrV4,
 ) -> Result<Page> {
@@ -156,7 +156,7 @@ impl Clusterset for PageAddress {
     fn command(&self) -> Result<Vec<OsString>, String> {
         let program =
             std::env::current_exe().map_err(|error| format!("The program cannot be found: {error}"))?;
-        let Target {
+        let GlobalOptions {
             data_dir,
             broker,
             identity,

@@ -22,7 +22,7 @@ use self::own_names::OwnNames;
 use self::preview::Preview;
 use self::report::{DrainResult, Progress};
 use super::status;
-use crate::args::{self, Format, Target};
+use crate::args::{self, Format, GlobalOptions};
 use crate::commands::refusals::Refusals;
 use crate::operator::callers::Callers;
 use crate::operator::view::{From, View};
@@ -38,7 +38,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The command gives up after this time without an answer. The drain does not.
 const SILENCE_MAX: Duration = Duration::from_secs(5 * 60);
 
-pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode> {
+pub(crate) async fn drain(target: &GlobalOptions, args: args::Drain) -> Result<ExitCode> {
     let mut watched = DrainTarget::open(target, args.cluster, Some(&args.clusters)).await?;
     if !args.steps.is_sorted_by(|a, b| a > b) || args.steps == [ALL_PERCENT] {
         bail!("the steps of a drain must fall, such as 90,50,0");
@@ -77,7 +77,7 @@ pub(crate) async fn drain(target: &Target, args: args::Drain) -> Result<ExitCode
     watched.watch().await
 }
 
-pub(crate) async fn undrain(target: &Target, args: args::Undrain) -> Result<ExitCode> {
+pub(crate) async fn undrain(target: &GlobalOptions, args: args::Undrain) -> Result<ExitCode> {
     let mut watched = DrainTarget::open(target, args.cluster.clone(), None).await?;
     match (watched.running().map(Drain::lowers_share), &watched.last) {
         (Some(false), _) if !args.now => warn("an undrain of this cluster is running already; watching it"),
@@ -163,7 +163,11 @@ struct DrainTarget {
 }
 
 impl DrainTarget {
-    async fn open(target: &Target, cluster: ClusterId, clusters: Option<&args::Clusters>) -> Result<Self> {
+    async fn open(
+        target: &GlobalOptions,
+        cluster: ClusterId,
+        clusters: Option<&args::Clusters>,
+    ) -> Result<Self> {
         let view = async {
             match clusters {
                 Some(clusters) => View::gather_to_act(target, clusters).await,

@@ -28,7 +28,7 @@ use tombolo_clusterset::model::share::Share;
 use tombolo_clusterset::operations::drill::HttpFault;
 
 use super::status::{self, DrillItem};
-use crate::args::{self, Drill as Command, DrillRun, Target};
+use crate::args::{self, Drill as Command, DrillRun, GlobalOptions};
 use crate::operator::BrokerConnector;
 use crate::operator::view::{From, Source, View};
 use crate::output::{print, print_line};
@@ -53,7 +53,7 @@ struct Running {
     drill: Option<DrillItem>,
 }
 
-pub(crate) async fn run(target: &Target, command: Command) -> Result<ExitCode> {
+pub(crate) async fn run(target: &GlobalOptions, command: Command) -> Result<ExitCode> {
     match command {
         Command::Run(args) => return run_drill(target, &args).await,
         Command::History(args) => history::run(target, &args).await?,
@@ -112,7 +112,7 @@ fn show(running: &Running) -> String {
 }
 
 /// Runs the drill and prints its result.
-async fn run_drill(target: &Target, args: &DrillRun) -> Result<ExitCode> {
+async fn run_drill(target: &GlobalOptions, args: &DrillRun) -> Result<ExitCode> {
     let kind = kind(args)?;
     check_args(kind, args)?;
     let (view, groups) = tokio::join!(

@@ -18,7 +18,7 @@ use tombolo_clusterset::{ClusterId, ExportRecord, Label, Namespace, ServiceKey, 
 
 use super::get::PortItem;
 use super::status::services;
-use crate::args::{Clusters, Target};
+use crate::args::{Clusters, GlobalOptions};
 use crate::finding::{Finding, reported};
 use crate::operator::BrokerRecords;
 use crate::operator::listeners::FailedListener;
@@ -27,7 +27,7 @@ use crate::operator::view::{Source, View};
 use crate::output::print;
 
 pub(crate) async fn run(
-    target: &Target,
+    target: &GlobalOptions,
     name: &str,
     from: Option<ClusterId>,
     port: Option<u16>,

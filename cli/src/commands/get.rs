@@ -22,7 +22,7 @@ use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::model::export::ServicePort;
 use tombolo_wire::v1;
 
-use crate::args::{ResourceKind, Target, Viewpoint};
+use crate::args::{GlobalOptions, ResourceKind, Viewpoint};
 use crate::operator::local::ObservedCluster;
 use crate::operator::view::{Source, View};
 use crate::output::{Tone, eprint_line, paint, print};
@@ -40,7 +40,7 @@ struct Listing<'a, T> {
     items: &'a [T],
 }
 
-pub(crate) async fn run(target: &Target, what: ResourceKind, viewpoint: Viewpoint) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, what: ResourceKind, viewpoint: Viewpoint) -> Result<()> {
     let view = View::gather_in(target, &viewpoint.clusters).await?;
     let cluster = viewpoint.cluster;
     let clusters: Vec<&ObservedCluster> = match &cluster {

@@ -12,7 +12,7 @@ use tombolo_clusterset::model::policy::Grants;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, shortened_list};
 use tombolo_wire::v1;
 
-use crate::args::{Grant, Target};
+use crate::args::{GlobalOptions, Grant};
 use crate::operator::view::{Source, View};
 use crate::operator::{BrokerConnector, BrokerRecords, status_error};
 use crate::output::{confirm, print, print_line, table, warn};
@@ -61,7 +61,7 @@ struct Listing {
     confined: Vec<Confinement>,
 }
 
-pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, command: Grant) -> Result<()> {
     match command {
         Grant::Set {
             service,
@@ -138,7 +138,7 @@ pub(crate) async fn run(target: &Target, command: Grant) -> Result<()> {
 }
 
 async fn restrict(
-    target: &Target,
+    target: &GlobalOptions,
     service: &ServiceKey,
     exporter: &ClusterId,
     importers: &[ClusterId],
@@ -243,7 +243,7 @@ fn text(listing: &Listing) -> String {
 }
 
 /// An empty `label` ends the confinement.
-async fn confine(target: &Target, namespace: &Namespace, label: String) -> Result<()> {
+async fn confine(target: &GlobalOptions, namespace: &Namespace, label: String) -> Result<()> {
     let mut client = BrokerConnector::from_target(target)?.connect().await?;
     let namespace = namespace.to_string();
     let committed = client.set_confinement(v1::Confinement { namespace, label }).await;
@@ -311,7 +311,7 @@ fn confined(grants: &Grants) -> Vec<Confinement> {
 }
 
 /// Reserves a namespace for `clusters`. An empty list removes the reservation.
-async fn reserve(target: &Target, namespace: &Namespace, clusters: Vec<String>) -> Result<()> {
+async fn reserve(target: &GlobalOptions, namespace: &Namespace, clusters: Vec<String>) -> Result<()> {
     let mut client = BrokerConnector::from_target(target)?.connect().await?;
     let request = v1::SetReservationRequest {
         namespace: namespace.to_string(),
@@ -326,7 +326,7 @@ async fn reserve(target: &Target, namespace: &Namespace, clusters: Vec<String>) 
 }
 
 async fn set(
-    target: &Target,
+    target: &GlobalOptions,
     service: &ServiceKey,
     exporter: &str,
     clear: bool,

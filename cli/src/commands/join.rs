@@ -10,12 +10,12 @@ use tombolo_discovery::{JoinArgs, JoinCredential, JoinResult};
 
 use super::kubernetes;
 use super::kubernetes::join::MembershipArgs;
-use crate::args::{Join, Target};
+use crate::args::{GlobalOptions, Join};
 use crate::operator::known_brokers;
 use crate::output::print_line;
 use crate::site::Site;
 
-pub(crate) async fn run(target: &Target, args: Join) -> Result<ExitCode> {
+pub(crate) async fn run(target: &GlobalOptions, args: Join) -> Result<ExitCode> {
     let Join {
         token,
         more_brokers,
@@ -65,7 +65,7 @@ fn read_token(text: String) -> Result<String> {
 }
 
 async fn join_site(
-    target: &Target,
+    target: &GlobalOptions,
     config: &Path,
     token: &str,
     brokers: Vec<HostPort>,

@@ -8,14 +8,14 @@ use tombolo_daemon::Seams;
 use tombolo_wire::v1;
 
 use super::kubernetes;
-use crate::args::{Leave, Target};
+use crate::args::{GlobalOptions, Leave};
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{confirm, print_line};
 use crate::site::Site;
 
 /// Removes a cluster: a Kubernetes cluster by its kubeconfig context, any other cluster by its configuration
 /// file.
-pub(crate) async fn run(target: &Target, args: Leave) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: Leave) -> Result<()> {
     match (&args.context, &args.config) {
         (Some(context), _) => kubernetes::leave::run(target, context, &args).await,
         (None, Some(config)) => leave(target, config, &args).await,
@@ -26,7 +26,7 @@ pub(crate) async fn run(target: &Target, args: Leave) -> Result<()> {
 }
 
 /// Ends the membership, authenticated with the cluster's own identity.
-async fn leave(target: &Target, config: &Path, args: &Leave) -> Result<()> {
+async fn leave(target: &GlobalOptions, config: &Path, args: &Leave) -> Result<()> {
     let site = Site::load_within(config, &target.data_dir)?;
     if let Some(from) = &args.identity_from {
         kubernetes::leave::copy_identity_files(from, &site.site.data_dir)?;
@@ -56,7 +56,7 @@ async fn leave(target: &Target, config: &Path, args: &Leave) -> Result<()> {
 }
 
 /// Ends a membership with the operator's identity and revokes the cluster's certificates.
-pub(crate) async fn evict(target: &Target, cluster: &ClusterId, yes: bool) -> Result<()> {
+pub(crate) async fn evict(target: &GlobalOptions, cluster: &ClusterId, yes: bool) -> Result<()> {
     let connector = BrokerConnector::from_target(target)?;
     if !yes {
         let consequence = format!(

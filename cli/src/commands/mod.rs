@@ -45,7 +45,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::args::{
     Access, Args, Broker, BrokerCommand, Cluster, Command, Explain, ExplainCommand, Get, GetCommand,
-    ResourceKind, Target,
+    GlobalOptions, ResourceKind,
 };
 use crate::roles;
 
@@ -219,7 +219,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn get(target: &Target, args: Get) -> Result<()> {
+async fn get(target: &GlobalOptions, args: Get) -> Result<()> {
     let Some(command) = args.command else {
         let what = args
             .what
@@ -248,7 +248,7 @@ async fn get(target: &Target, args: Get) -> Result<()> {
     }
 }
 
-async fn explain(target: &Target, args: Explain) -> Result<()> {
+async fn explain(target: &GlobalOptions, args: Explain) -> Result<()> {
     match args {
         Explain {
             command: Some(ExplainCommand::Request(request)),

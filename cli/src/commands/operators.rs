@@ -11,7 +11,7 @@ use tombolo_wire::v1::operator_client::OperatorClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::args::{Operator, Target};
+use crate::args::{GlobalOptions, Operator};
 use crate::operator::known_brokers::remember;
 use crate::operator::{BrokerConnector, certificate_and_roots, status_error};
 use crate::output::{print, print_line, table};
@@ -23,7 +23,7 @@ struct OperatorItem {
     revoked: bool,
 }
 
-pub(crate) async fn run(target: &Target, command: Operator) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, command: Operator) -> Result<()> {
     let mut client = BrokerConnector::from_target(target)?.connect().await?;
     match command {
         Operator::Create { name, read_only, out } => {

@@ -12,7 +12,7 @@ use tombolo_clusterset::ClusterId;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::{admin, workloads};
 
-use crate::args::{Clusters, Target};
+use crate::args::{Clusters, GlobalOptions};
 use crate::layout::{ClusterAddresses, Layout};
 use crate::operator::dns;
 use crate::output::print;
@@ -47,7 +47,7 @@ struct Item {
 }
 
 pub(crate) async fn run(
-    target: &Target,
+    target: &GlobalOptions,
     name: &str,
     cluster: Option<ClusterId>,
     record_type: &str,
@@ -96,7 +96,7 @@ pub(crate) async fn run(
 }
 
 /// The cluster given with `--cluster`, or the only cluster in the data directory.
-fn server(target: &Target, cluster: Option<ClusterId>) -> Result<(ClusterId, SocketAddr)> {
+fn server(target: &GlobalOptions, cluster: Option<ClusterId>) -> Result<(ClusterId, SocketAddr)> {
     let layout = Layout::new(&target.data_dir);
     let known: Vec<(String, ClusterAddresses)> = layout
         .clusters()

@@ -28,7 +28,7 @@ use tombolo_wire::v1::rotate_root_request::Step;
 use super::get::{ClusterItem, Clusters, LinkItem, Links};
 use super::survival::Survival;
 use super::{proofs, risks};
-use crate::args::{self, Target};
+use crate::args::{self, GlobalOptions};
 use crate::finding::Finding;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, ProcessInfo, Request};
@@ -151,7 +151,7 @@ const QUORUM_AGE_MAX_MS: u64 = 5_000;
 /// A broker that does not answer in this time counts as unreachable.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(target: &Target, clusters: &args::Clusters) -> Result<ExitCode> {
+pub(crate) async fn run(target: &GlobalOptions, clusters: &args::Clusters) -> Result<ExitCode> {
     let (status, applications) = tokio::join!(
         gather(target, clusters),
         applications::in_contexts(clusters, None)
@@ -168,7 +168,7 @@ pub(crate) async fn run(target: &Target, clusters: &args::Clusters) -> Result<Ex
     })
 }
 
-async fn gather(target: &Target, clusters: &args::Clusters) -> Result<Status> {
+async fn gather(target: &GlobalOptions, clusters: &args::Clusters) -> Result<Status> {
     let of_brokers = async {
         let groups = groups(target).await;
         let callers = callers(target, &groups).await;
@@ -203,7 +203,7 @@ async fn gather(target: &Target, clusters: &args::Clusters) -> Result<Status> {
 }
 
 /// The findings about Kubernetes clusters, for `check`. Without an operator's identity, it asks only their pods.
-pub(super) async fn findings_in(target: &Target, clusters: &args::Clusters) -> Vec<Finding> {
+pub(super) async fn findings_in(target: &GlobalOptions, clusters: &args::Clusters) -> Vec<Finding> {
     if target.is_remote() {
         return match gather(target, clusters).await {
             Ok(status) => status.findings,
@@ -224,7 +224,10 @@ pub(super) async fn findings_in(target: &Target, clusters: &args::Clusters) -> V
 }
 
 /// A connector that also knows the brokers which only `groups` name.
-pub(super) fn all_brokers(target: &Target, groups: &[v1::GroupStatusReply]) -> Result<BrokerConnector> {
+pub(super) fn all_brokers(
+    target: &GlobalOptions,
+    groups: &[v1::GroupStatusReply],
+) -> Result<BrokerConnector> {
     let mut connector = BrokerConnector::from_target(target)?;
     let mut others: BTreeSet<_> = groups.iter().flat_map(api_addresses).collect();
 
@@ -235,7 +238,7 @@ pub(super) fn all_brokers(target: &Target, groups: &[v1::GroupStatusReply]) -> R
 
 /// The last drain of each cluster that is drained, or being drained. Without an answer, the calls that `--force` has left there show
 /// as unwanted.
-async fn last_drains(target: &Target, groups: &[v1::GroupStatusReply], view: &View) -> Vec<Drain> {
+async fn last_drains(target: &GlobalOptions, groups: &[v1::GroupStatusReply], view: &View) -> Vec<Drain> {
     if groups.is_empty() {
         return Vec::new();
     }
@@ -257,7 +260,7 @@ async fn last_drains(target: &Target, groups: &[v1::GroupStatusReply], view: &Vi
 }
 
 /// There are none without a quorum, which another finding reports. Brokers before 0.7 keep no records.
-async fn failed_drills(target: &Target, groups: &[v1::GroupStatusReply], view: &View) -> Vec<Finding> {
+async fn failed_drills(target: &GlobalOptions, groups: &[v1::GroupStatusReply], view: &View) -> Vec<Finding> {
     if groups.is_empty() || !view.source.fresh {
         return Vec::new();
     }
@@ -272,7 +275,7 @@ async fn failed_drills(target: &Target, groups: &[v1::GroupStatusReply], view: &
     }
 }
 
-async fn callers(target: &Target, groups: &[v1::GroupStatusReply]) -> Callers {
+async fn callers(target: &GlobalOptions, groups: &[v1::GroupStatusReply]) -> Callers {
     match all_brokers(target, groups) {
         Ok(connector) if !groups.is_empty() => Callers::ask(&connector, None).await,
         Ok(_) | Err(_) => Callers {
@@ -284,7 +287,7 @@ async fn callers(target: &Target, groups: &[v1::GroupStatusReply]) -> Callers {
 
 /// The group status from every broker that answers. Also asks brokers that are known only from the replies of
 /// others, so that the result does not depend on which broker `--broker` names.
-pub(super) async fn groups(target: &Target) -> Vec<v1::GroupStatusReply> {
+pub(super) async fn groups(target: &GlobalOptions) -> Vec<v1::GroupStatusReply> {
     let Ok(connector) = BrokerConnector::from_target(target) else {
         return Vec::new();
     };
@@ -302,7 +305,7 @@ pub(super) async fn groups(target: &Target) -> Vec<v1::GroupStatusReply> {
 }
 
 /// The ids of all brokers in the group, and whether each one answers. Empty if none does.
-pub(super) async fn brokers(target: &Target) -> BTreeMap<u64, bool> {
+pub(super) async fn brokers(target: &GlobalOptions) -> BTreeMap<u64, bool> {
     let (_, brokers) = group(&groups(target).await);
     brokers
         .into_iter()
@@ -346,7 +349,7 @@ pub(super) async fn group_status(connector: &BrokerConnector) -> Result<v1::Grou
     Ok(reply)
 }
 
-async fn rotation(target: &Target) -> Option<v1::RotateRootReply> {
+async fn rotation(target: &GlobalOptions) -> Option<v1::RotateRootReply> {
     let connector = BrokerConnector::from_target(target).ok()?;
     let request_status = async {
         let mut client = connector.connect().await.ok()?;
@@ -359,7 +362,7 @@ async fn rotation(target: &Target) -> Option<v1::RotateRootReply> {
     timeout(QUERY_TIMEOUT, request_status).await.ok().flatten()
 }
 
-async fn processes(target: &Target) -> Option<Vec<ProcessInfo>> {
+async fn processes(target: &GlobalOptions) -> Option<Vec<ProcessInfo>> {
     let layout = Layout::new(&target.data_dir);
     match control::ask(&layout.root, &Request::Status).await {
         Ok(Answer::Status { processes, .. }) => Some(processes),

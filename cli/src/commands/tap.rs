@@ -14,7 +14,7 @@ use tombolo_kubernetes::api::well_known::EDGE_LABEL;
 use tombolo_observability::tap::{self, Filter, TapEvent};
 use tombolo_traffic::gateway::GATEWAY_LABEL;
 
-use crate::args::{Format, Tap, Target};
+use crate::args::{Format, GlobalOptions, Tap};
 use crate::interrupt::interrupted;
 use crate::layout::ClusterAddresses;
 use crate::operator::admin::{Admin, read};
@@ -34,7 +34,7 @@ const LASTS_MIN: Duration = Duration::from_secs(1);
 /// Longest line of a sidecar, bytes.
 const LINE_MAX: usize = 1 << 20;
 
-pub(crate) async fn run(target: &Target, args: Tap) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: Tap) -> Result<()> {
     let filter = Filter {
         service: args.service.clone(),
         status: args.status.clone(),
@@ -91,7 +91,7 @@ pub(crate) async fn run(target: &Target, args: Tap) -> Result<()> {
     }
 }
 
-async fn why_no_sidecar(target: &Target, clusters: &[ClusterAccess], args: &Tap) -> Result<String> {
+async fn why_no_sidecar(target: &GlobalOptions, clusters: &[ClusterAccess], args: &Tap) -> Result<String> {
     let summary = match &args.callers {
         Some(callers) => format!("no pod of {callers} has a sidecar; see `tombolo get meshed`"),
         None => format!(

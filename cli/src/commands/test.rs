@@ -11,7 +11,7 @@ use serde_json::Value;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use super::explain::request::explained;
-use crate::args::{Clusters, Target};
+use crate::args::{Clusters, GlobalOptions};
 use crate::operator::view::{View, now_unix_ms};
 use crate::output::{Tone, paint, print};
 use crate::policies::edge::EdgeQuery;
@@ -64,7 +64,7 @@ struct CaseResult {
 }
 
 pub(crate) async fn run(
-    target: &Target,
+    target: &GlobalOptions,
     tests: &[PathBuf],
     files: &[PathBuf],
     clusters: &Clusters,

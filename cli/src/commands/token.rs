@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde::Serialize;
 use tombolo_wire::v1;
 
-use crate::args::{Target, Token};
+use crate::args::{GlobalOptions, Token};
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{print, print_line, table};
 
@@ -24,7 +24,7 @@ struct TokenItem {
     used: bool,
 }
 
-pub(crate) async fn run(target: &Target, command: Token) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, command: Token) -> Result<()> {
     let mut client = BrokerConnector::from_target(target)?.connect().await?;
     match command {
         Token::Create { cluster, ttl } => {

@@ -6,7 +6,7 @@ use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_trust::cert;
 use tombolo_wire::v1;
 
-use crate::args::{Target, Trust};
+use crate::args::{GlobalOptions, Trust};
 use crate::operator::BrokerConnector;
 use crate::operator::external::{certificates, external_trust, read_file, reply};
 use crate::output::{print, relative_time, table};
@@ -51,7 +51,7 @@ impl Domain {
     }
 }
 
-pub(crate) async fn run(target: &Target, command: Trust) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, command: Trust) -> Result<()> {
     let connector = BrokerConnector::from_target(target)?;
     match command {
         Trust::Add {

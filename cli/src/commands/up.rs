@@ -22,7 +22,7 @@ use tombolo_trust::shell::files::IdentityDir;
 use tombolo_wire::v1;
 
 use super::{broker_add, dashboard};
-use crate::args::{Target, Up};
+use crate::args::{GlobalOptions, Up};
 use crate::layout::{ClusterAddresses, Layout};
 use crate::local::directory::{check_addresses, check_settings, lock};
 use crate::local::progress::{Progress, STALL_LIMIT};
@@ -47,7 +47,7 @@ const TOKEN_TTL_MS: u64 = 5 * 60 * 1000;
 const FOREGROUND_HINT: &str = "Ctrl-C stops everything.";
 
 /// Starts the clusterset and runs until Ctrl-C, SIGTERM or `tombolo down`.
-pub(crate) async fn up(target: &Target, args: &Up) -> Result<ExitCode> {
+pub(crate) async fn up(target: &GlobalOptions, args: &Up) -> Result<ExitCode> {
     if args.brokers.is_multiple_of(2) {
         bail!(
             "--brokers {} tolerates no more failures than {}; use 1, 3 or 5",
@@ -136,7 +136,7 @@ async fn start(
     sites: &[Site],
     args: &Up,
     supervisor: &mut Supervisor,
-    target: &Target,
+    target: &GlobalOptions,
 ) -> Result<(Page, Traffic)> {
     let began = Instant::now();
 

@@ -20,7 +20,7 @@ impl Group {
 pub(super) struct Topic {
     /// The words after `tombolo`.
     pub(super) path: &'static str,
-    /// The fields of [`crate::args::Target`] that have an effect.
+    /// The fields of [`crate::args::GlobalOptions`] that have an effect.
     globals: &'static [&'static str],
     /// The arguments of each example. They follow the path.
     arguments: &'static [&'static str],

@@ -26,7 +26,7 @@ use tombolo_wire::v1;
 use tombolo_wire::v1::operator_client::OperatorClient;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::layout::Layout;
 
 /// If a broker does not accept a connection in this time, the next one is tried.
@@ -52,7 +52,7 @@ pub(crate) struct BrokerConnector {
 
 impl BrokerConnector {
     /// Uses `--broker` and `--identity`, or the data directory of a local clusterset.
-    pub(crate) fn from_target(target: &Target) -> Result<Self> {
+    pub(crate) fn from_target(target: &GlobalOptions) -> Result<Self> {
         match (&target.broker, &target.identity) {
             (Some(broker), Some(identity)) => Ok(Self {
                 brokers: vec![broker.clone()],

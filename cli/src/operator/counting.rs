@@ -14,7 +14,7 @@ use tombolo_install::shell::meshed::Scope;
 use tombolo_install::shell::owners::Owners;
 
 use super::admin::Admin;
-use crate::args::{Clusters, Target};
+use crate::args::{Clusters, GlobalOptions};
 use crate::layout::{ClusterAddresses, Layout};
 use crate::output::warn;
 
@@ -36,7 +36,7 @@ pub(crate) struct Process {
 }
 
 /// The clusters that the options name: those of `--context`, or else all on this machine.
-pub(crate) async fn clusters(target: &Target, args: &Clusters) -> Result<Vec<ClusterAccess>> {
+pub(crate) async fn clusters(target: &GlobalOptions, args: &Clusters) -> Result<Vec<ClusterAccess>> {
     if args.contexts.is_empty() {
         let local = local(target);
         if local.is_empty() {
@@ -56,7 +56,7 @@ pub(crate) async fn clusters(target: &Target, args: &Clusters) -> Result<Vec<Clu
 }
 
 /// The clusters of `tombolo up`.
-pub(crate) fn local(target: &Target) -> Vec<ClusterAccess> {
+pub(crate) fn local(target: &GlobalOptions) -> Vec<ClusterAccess> {
     let clusters = Layout::new(&target.data_dir).clusters().into_iter();
     let started = clusters.filter(|(_, data_dir)| ClusterAddresses::load(data_dir).is_some());
     started

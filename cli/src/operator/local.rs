@@ -26,7 +26,7 @@ use tombolo_wire::version::PROTOCOL_VERSION;
 use tonic::transport::Channel;
 
 use super::listeners::{FailedListener, RefusingPorts, ports};
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::layout::{ClusterAddresses, Layout};
 use crate::output::warn;
 
@@ -108,7 +108,9 @@ impl ObservedCluster {
 
 /// Queries every cluster in the data directory that has an agent. Also returns the clusters that did not
 /// answer, with the reason.
-pub(crate) async fn query_all(target: &Target) -> Result<(Vec<ObservedCluster>, Vec<(String, String)>)> {
+pub(crate) async fn query_all(
+    target: &GlobalOptions,
+) -> Result<(Vec<ObservedCluster>, Vec<(String, String)>)> {
     let clusters = clusters(target);
     if clusters.is_empty() {
         bail!(
@@ -130,7 +132,7 @@ pub(crate) async fn query_all(target: &Target) -> Result<(Vec<ObservedCluster>, 
 
 /// The clusters in the data directory. If an operator identity is given, only clusters of the same clusterset
 /// are returned, because the directory may hold clusters of another one.
-fn clusters(target: &Target) -> Vec<(String, PathBuf)> {
+fn clusters(target: &GlobalOptions) -> Vec<(String, PathBuf)> {
     let mut clusters = Layout::new(&target.data_dir).clusters();
     let operator = target
         .identity

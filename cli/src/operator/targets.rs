@@ -8,11 +8,11 @@ use tombolo_install::shell::targets::{lacks_service, why_unmeshed};
 
 use super::counting::ClusterAccess;
 use super::local::query_all;
-use crate::args::Target;
+use crate::args::GlobalOptions;
 
 /// A sentence if none of the `clusters` has `service`.
 pub(crate) async fn unknown_service(
-    target: &Target,
+    target: &GlobalOptions,
     clusters: &[ClusterAccess],
     service: &ServiceKey,
 ) -> Result<Option<String>> {
@@ -36,7 +36,7 @@ pub(crate) async fn unknown_service(
 
 /// A sentence for each of the `clusters` in which `namespace` does not exist, or requests no sidecars.
 pub(crate) async fn unmeshed_namespace(
-    target: &Target,
+    target: &GlobalOptions,
     clusters: &[ClusterAccess],
     namespace: &Namespace,
 ) -> Result<Vec<String>> {
@@ -56,7 +56,7 @@ pub(crate) async fn unmeshed_namespace(
 }
 
 /// The services of all clusters on this machine. None if an agent does not answer.
-async fn local_services(target: &Target) -> Result<Option<BTreeSet<ServiceKey>>> {
+async fn local_services(target: &GlobalOptions) -> Result<Option<BTreeSet<ServiceKey>>> {
     let (observed, unreachable) = query_all(target).await?;
     let snapshots = observed.iter().map(|cluster| &cluster.snapshot);
     let keys = snapshots.flat_map(|one| {

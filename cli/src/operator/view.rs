@@ -17,7 +17,7 @@ use tombolo_wire::v1;
 use super::local::{ObservedCluster, query_all};
 use super::pods::{query_contexts, query_each_context};
 use super::{BrokerConnector, BrokerRecords, CALL_TIMEOUT, MemberRecord, status_error};
-use crate::args::{Clusters, Target};
+use crate::args::{Clusters, GlobalOptions};
 use crate::layout::{ClusterAddresses, Layout};
 use crate::output::{eprint_line, format_duration, warn};
 
@@ -72,12 +72,12 @@ pub(crate) struct View {
 impl View {
     /// Queries the brokers and the local agents. If no broker answers, prints a line with the reason and the
     /// age of the view to standard error.
-    pub(crate) async fn gather(target: &Target) -> Result<Self> {
+    pub(crate) async fn gather(target: &GlobalOptions) -> Result<Self> {
         Self::gather_beside(target, query_local(target)).await
     }
 
     /// As [`gather`](Self::gather), but with the agents of the Kubernetes clusters that `clusters` names, if it names any.
-    pub(crate) async fn gather_with(target: &Target, clusters: &Clusters) -> Result<Self> {
+    pub(crate) async fn gather_with(target: &GlobalOptions, clusters: &Clusters) -> Result<Self> {
         if !clusters.contexts.is_empty() {
             return Self::gather_beside(target, query_each_context(clusters)).await;
         }
@@ -92,7 +92,7 @@ impl View {
     }
 
     async fn gather_beside(
-        target: &Target,
+        target: &GlobalOptions,
         agents: impl Future<Output = (Vec<ObservedCluster>, Vec<(String, String)>)>,
     ) -> Result<Self> {
         let connector = BrokerConnector::from_target(target);
@@ -140,7 +140,7 @@ impl View {
 
     /// Queries the agents of the Kubernetes clusters that `clusters` names, which needs no operator's identity. Without such a cluster,
     /// it is [`gather`](Self::gather).
-    pub(crate) async fn gather_in(target: &Target, clusters: &Clusters) -> Result<Self> {
+    pub(crate) async fn gather_in(target: &GlobalOptions, clusters: &Clusters) -> Result<Self> {
         let Some(view) = Self::of_agents(query_contexts(clusters).await?) else {
             return Self::gather(target).await;
         };
@@ -185,7 +185,7 @@ impl View {
 
     /// As [`gather_with`](Self::gather_with), for a command that moves calls. A misspelt context stops it. A cluster that does not
     /// answer gets a warning, because its failure may be the reason for the command.
-    pub(crate) async fn gather_to_act(target: &Target, clusters: &Clusters) -> Result<Self> {
+    pub(crate) async fn gather_to_act(target: &GlobalOptions, clusters: &Clusters) -> Result<Self> {
         for context in &clusters.contexts {
             require_context(context, clusters.kubeconfig.as_deref())?;
         }
@@ -284,13 +284,13 @@ fn age_ms(unix_ms: u64) -> Option<u64> {
     (unix_ms != 0).then(|| now_unix_ms().saturating_sub(unix_ms))
 }
 
-async fn query_local(target: &Target) -> (Vec<ObservedCluster>, Vec<(String, String)>) {
+async fn query_local(target: &GlobalOptions) -> (Vec<ObservedCluster>, Vec<(String, String)>) {
     // An error means that there is no data directory here: the operator works remotely, and the brokers' view
     // is enough.
     query_all(target).await.unwrap_or_default()
 }
 
-fn addresses(target: &Target) -> BTreeMap<ClusterId, ClusterAddresses> {
+fn addresses(target: &GlobalOptions) -> BTreeMap<ClusterId, ClusterAddresses> {
     let clusters = Layout::new(&target.data_dir).clusters().into_iter();
     clusters
         .filter_map(|(name, folder)| Some((ClusterId::parse(&name).ok()?, ClusterAddresses::load(&folder)?)))

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tombolo_daemon::supervise::TaskResult;
-use tombolo_pool::links::{LACKS_BBR, Target};
+use tombolo_pool::links::{LACKS_BBR, PeerCluster};
 use tombolo_pool::{Dialler, Notice, View};
 use tombolo_proxy::upstream::Links;
 use tombolo_tunnel::{Endpoint, Tunnel};
@@ -56,7 +56,7 @@ impl Peers {
                 changed = snapshots.changed() => {
                     changed?;
                     if let Some(snapshot) = snapshots.borrow_and_update().clone() {
-                        self.dialler.set_targets(&Target::members(&snapshot));
+                        self.dialler.set_targets(&PeerCluster::members(&snapshot));
                     }
                 }
                 notices = self.dialler.changed() => self.count(notices?),

@@ -27,8 +27,8 @@ use tombolo_tunnel::monitor::Cadence;
 use tombolo_wire::convert::LinkReport;
 
 pub use self::model::{
-    Action, AddressReport, Dial, LinkSettings, Offer, Prospect, Target, TunnelId, TunnelInfo, TunnelStatus,
-    Usage,
+    Action, AddressReport, Dial, LinkSettings, Offer, PeerCluster, Prospect, TunnelId, TunnelInfo,
+    TunnelStatus, Usage,
 };
 use self::peer::Peer;
 
@@ -70,7 +70,7 @@ impl Links {
     }
 
     /// Sets the clusters to which this process may have tunnels.
-    pub fn set_targets(&mut self, targets: &BTreeMap<ClusterId, Target>, now: Instant) -> Vec<Action> {
+    pub fn set_targets(&mut self, targets: &BTreeMap<ClusterId, PeerCluster>, now: Instant) -> Vec<Action> {
         let gone = self.peers.extract_if(.., |id, _| !targets.contains_key(id));
         let mut actions: Vec<Action> = gone.flat_map(|(_, peer)| peer.close_all(NO_MEMBER)).collect();
 

@@ -19,7 +19,7 @@ pub(crate) use self::downstream::{Dialler, Downstream, GatewayClient, Public, Ro
 pub(crate) use self::exchange::{Exchange, NextStep, connect_ahead};
 pub(crate) use self::reply::{KeptResponse, Reply};
 pub(crate) use self::server::{HEAD_TIMEOUT, Handler, serve};
-pub(crate) use self::target::{HeaderChange, Target};
+pub(crate) use self::target::{HeaderChange, HttpTarget};
 
 /// Like `Box::pin(make())`. The memory is taken first, so that a large future is built in its place and not
 /// copied there.

@@ -68,7 +68,7 @@ pub struct Outbound {
     /// The clients of a sidecar share an address, so no limit is per address.
     connections: ConnectionLimit<IpAddr>,
     datagrams: ConnectionLimit<IpAddr>,
-    /// This process as a client. Its own requests and the copies for mirrors share connections.
+    /// This process as a client. Its own requests and mirrored ones share connections.
     own: Arc<Downstream>,
 }
 

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use tombolo_clusterset::mesh::GATEWAY_PORT;
 use tombolo_clusterset::model::endpoint::Readiness;
 use tombolo_clusterset::{ClusterId, LinkState, ServiceKey, Snapshot};
-use tombolo_pool::links::Target;
+use tombolo_pool::links::PeerCluster;
 use tombolo_tunnel::monitor::Cadence;
 use tombolo_wire::local::LinkTable;
 
@@ -29,12 +29,12 @@ pub enum Topology {
 impl Topology {
     /// The gateways to which the sidecar may open tunnels.
     #[must_use]
-    pub fn targets(&self, snapshot: &Snapshot, reported: &LinkTable) -> BTreeMap<ClusterId, Target> {
+    pub fn targets(&self, snapshot: &Snapshot, reported: &LinkTable) -> BTreeMap<ClusterId, PeerCluster> {
         let target = |cluster: &ClusterId, addresses| {
-            let target = Target {
+            let target = PeerCluster {
                 addresses,
                 cadence: cadence(reported, cluster),
-                ..Target::default()
+                ..PeerCluster::default()
             };
             (cluster.clone(), target)
         };

@@ -36,7 +36,7 @@ pub struct Rule {
     pub response: HeaderChanges,
     /// Answers to preflight requests, and headers of other responses.
     pub cors: Option<Box<Cors>>,
-    /// Copies of the request.
+    /// Where the request is mirrored to.
     pub mirrors: Vec<Mirror>,
     /// Delays and errors for a share of the requests.
     pub fault: Option<Fault>,
@@ -222,7 +222,7 @@ impl Cors {
     }
 }
 
-/// Copies of requests. Their responses are dropped.
+/// A backend that gets mirrored requests. Their responses are dropped.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Mirror {
     /// Where copies go.

@@ -15,7 +15,7 @@ use tombolo_clusterset::{
     ClusterId, Drill, LinkState, Locality, ServiceKey, Snapshot, VerdictTracker, Verdicts,
 };
 use tombolo_dns::zone::{Zone, ZoneBuilder};
-use tombolo_pool::links::{Dial, LinkSettings, Links, Target};
+use tombolo_pool::links::{Dial, LinkSettings, Links, PeerCluster};
 use tombolo_proxy::upstream::Attempt;
 use tombolo_tunnel::monitor::Monitor;
 use tombolo_wire::convert::SnapshotBatch;
@@ -188,7 +188,9 @@ impl Gateway {
         let Some(snapshot) = self.snapshot.clone() else {
             return;
         };
-        let actions = self.links.set_targets(&Target::members(&snapshot), env.instant());
+        let actions = self
+            .links
+            .set_targets(&PeerCluster::members(&snapshot), env.instant());
         self.run_actions(actions, env);
         self.zone = self.zones.build(&snapshot, &self.verdicts);
     }

@@ -17,7 +17,7 @@ use tombolo_discovery::shell::identity::{self, load_membership, membership_path}
 use tombolo_trust::CLOCK_SKEW_MAX;
 
 use super::Findings;
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::commands::status::{group_status, services};
 use crate::finding::reported;
 use crate::operator::admin::is_ready;
@@ -152,7 +152,7 @@ async fn connects(address: SocketAddr) -> Result<(), String> {
 
 /// Checks that each broker answers and compares its clock with that of this machine. Without an operator
 /// certificate, only the TCP connection is checked.
-pub(super) async fn brokers(target: &Target, sites: &[Site], findings: &mut Findings) {
+pub(super) async fn brokers(target: &GlobalOptions, sites: &[Site], findings: &mut Findings) {
     let mut addresses = Vec::new();
     for site in sites {
         addresses.extend(known_brokers(site.site.cluster.as_str(), &site.site.data_dir, findings).await);

@@ -13,7 +13,7 @@ use tombolo_wire::v1::operator_client::OperatorClient;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::args::{DrillRun, Target};
+use crate::args::{DrillRun, GlobalOptions};
 use crate::layout::Layout;
 use crate::local::control::{self, Request};
 use crate::operator::{BrokerConnector, status_error};
@@ -37,7 +37,7 @@ pub(super) async fn start(
     Ok(client.start_drill(request).await?.into_inner())
 }
 
-pub(super) async fn stop(target: &Target, connector: &BrokerConnector, drill: &Drill) -> Result<()> {
+pub(super) async fn stop(target: &GlobalOptions, connector: &BrokerConnector, drill: &Drill) -> Result<()> {
     if drill.real {
         // Restart the processes first: the only broker may have been killed.
         let released = control::ask(&Layout::new(&target.data_dir).root, &Request::Release).await;

@@ -7,7 +7,7 @@ use tombolo_clusterset::operations::drill::history::DrillRecord;
 
 use super::audit_report::Audit;
 use super::html_report::write_report;
-use crate::args::{DrillHistory, Target};
+use crate::args::{DrillHistory, GlobalOptions};
 use crate::commands::proofs;
 use crate::operator::BrokerConnector;
 use crate::operator::drill_history::{self, Records};
@@ -39,7 +39,7 @@ struct Item {
     operator: String,
 }
 
-pub(super) async fn run(target: &Target, args: &DrillHistory) -> Result<()> {
+pub(super) async fn run(target: &GlobalOptions, args: &DrillHistory) -> Result<()> {
     let connector = BrokerConnector::from_target(target)?;
     let (broker, mut state) = from_brokers(&connector).await?;
     let mut records =

@@ -16,7 +16,7 @@ use super::names::Names;
 use super::plan;
 use super::real_calls::{self, RealCalls};
 use super::standby::{self, Standby};
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::commands::refusals::Refusals;
 use crate::commands::status::group_status;
 use crate::layout::Layout;
@@ -64,7 +64,7 @@ pub(super) struct KillRecord {
 /// Waits for the report while the drill runs. If another command stops the drill, the report arrives early
 /// and nothing is killed after that.
 pub(super) async fn run(
-    target: &Target,
+    target: &GlobalOptions,
     connector: &BrokerConnector,
     view: &View,
     drill: &Drill,
@@ -155,7 +155,7 @@ async fn progress(drill: &Drill, started: Instant) {
 
 /// Kills the processes at the planned time if the drill uses `--real`.
 async fn kill(
-    target: &Target,
+    target: &GlobalOptions,
     connector: &BrokerConnector,
     drill: &Drill,
     started: Instant,

@@ -17,7 +17,7 @@ use super::names::{self, Names};
 use super::observe::{self, Observations};
 use super::result::DrillResult;
 use super::{guard, plan, scheduled};
-use crate::args::{DrillRun, Target};
+use crate::args::{DrillRun, GlobalOptions};
 use crate::interrupt::interrupted;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, Request};
@@ -31,7 +31,7 @@ const INCONCLUSIVE: u8 = 2;
 
 /// One run of the command, which has reached the brokers.
 pub(super) struct Runner<'a> {
-    pub(super) target: &'a Target,
+    pub(super) target: &'a GlobalOptions,
     pub(super) args: &'a DrillRun,
     pub(super) connector: &'a BrokerConnector,
     pub(super) view: &'a View,
@@ -260,7 +260,7 @@ fn clusters(
 }
 
 /// Checks that `up` runs the processes to kill.
-async fn check_processes(target: &Target, kind: DrillKind, drilled: &ClusterId) -> Result<()> {
+async fn check_processes(target: &GlobalOptions, kind: DrillKind, drilled: &ClusterId) -> Result<()> {
     let layout = Layout::new(&target.data_dir);
     let Answer::Status { processes, .. } = control::ask(&layout.root, &Request::Status).await? else {
         bail!("`tombolo up` does not report its processes; it may be stopping");

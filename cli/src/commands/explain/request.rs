@@ -8,7 +8,7 @@ use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_observability::entry::Entry;
 use tombolo_traffic_api::Policies;
 
-use crate::args::{ExplainRequest, Target};
+use crate::args::{ExplainRequest, GlobalOptions};
 use crate::operator::local::ObservedCluster;
 use crate::operator::view::{View, now_unix_ms};
 use crate::output::{print, warn};
@@ -22,7 +22,7 @@ use crate::policies::verdict::{EndpointView, ExplainedRequest, explain, text, te
 /// Longest line of a log, bytes.
 const LINE_MAX: u64 = 64 << 10;
 
-pub(crate) async fn run(target: &Target, args: ExplainRequest) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: ExplainRequest) -> Result<()> {
     if let Some(gateway) = args.gateway.clone() {
         return print(target.output, "request", &at_edge(&gateway, args)?, |explained| {
             text_of("ingress gateway", explained)

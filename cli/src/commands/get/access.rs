@@ -6,7 +6,7 @@ use tombolo_clusterset::mesh::calls::{Call, CallCount};
 use tombolo_install::shell::owners::Owners;
 
 use super::text_or_dash;
-use crate::args::{Counted, Target};
+use crate::args::{Counted, GlobalOptions};
 use crate::operator::counting::clusters;
 use crate::operator::targets::unmeshed_namespace;
 use crate::output::{Tone, eprint_line, paint, print, table, warn};
@@ -75,7 +75,7 @@ impl AccessItem {
     }
 }
 
-pub(crate) async fn run(target: &Target, args: Counted) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: Counted) -> Result<()> {
     let clusters = clusters(target, &args.clusters).await?;
     let mut items = Vec::new();
     for cluster in &clusters {

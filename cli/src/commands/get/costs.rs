@@ -16,7 +16,7 @@ use tombolo_install::shell::workloads::{self, ServingPod};
 use tombolo_observability::report::{self, Report};
 use tombolo_observability::workload::Workload;
 
-use crate::args::{Counted, Target};
+use crate::args::{Counted, GlobalOptions};
 use crate::layout::ClusterAddresses;
 use crate::operator::admin::Admin;
 use crate::operator::counting::{ClusterAccess, clusters};
@@ -59,7 +59,7 @@ struct Transfer {
     between_clusters: u64,
 }
 
-pub(crate) async fn run(target: &Target, args: Counted) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: Counted) -> Result<()> {
     let mut costs = Costs::default();
     let mut edges = Vec::new();
     let clusters = clusters(target, &args.clusters).await?;

@@ -7,7 +7,7 @@ use tombolo_clusterset::mesh::egress::{EgressCalls, EgressCount, EgressDecision,
 use tombolo_traffic_tools::proposal::{Proposal, propose};
 
 use super::text_or_dash;
-use crate::args::{Counted, Format, Target};
+use crate::args::{Counted, Format, GlobalOptions};
 use crate::operator::counting::clusters;
 use crate::output::{Tone, eprint_line, paint, print, print_line, relative_time, table, warn};
 
@@ -23,7 +23,7 @@ struct EgressItem {
     row: EgressCount,
 }
 
-pub(crate) async fn run(target: &Target, args: Counted, as_entries: bool) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: Counted, as_entries: bool) -> Result<()> {
     let wanted = args.namespace.as_ref().map(|namespace| namespace.as_str());
     let mut items = Vec::new();
     for cluster in clusters(target, &args.clusters).await? {

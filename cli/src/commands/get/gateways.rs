@@ -9,7 +9,7 @@ use tombolo_install::shell::admin::{EDGE_CONTROLLER_PORT, edge_controllers};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_traffic::gateway::report::{GATEWAYS_PATH, GatewayReport};
 
-use crate::args::{Clusters, Target};
+use crate::args::{Clusters, GlobalOptions};
 use crate::layout::{ClusterAddresses, Layout};
 use crate::operator::admin::{self, Admin};
 use crate::output::{print, table, warn};
@@ -34,7 +34,7 @@ struct State {
     leader: bool,
 }
 
-pub(crate) async fn run(target: &Target, only: Option<&ClusterId>, clusters: &Clusters) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, only: Option<&ClusterId>, clusters: &Clusters) -> Result<()> {
     let mut items = Vec::new();
     if clusters.contexts.is_empty() {
         items = of_this_machine(target, only).await?;
@@ -81,7 +81,7 @@ pub(crate) async fn of_controller(
     }
 }
 
-async fn of_this_machine(target: &Target, only: Option<&ClusterId>) -> Result<Vec<GatewayItem>> {
+async fn of_this_machine(target: &GlobalOptions, only: Option<&ClusterId>) -> Result<Vec<GatewayItem>> {
     let mut clusters = Layout::new(&target.data_dir).clusters();
     clusters.retain(|(name, _)| only.is_none_or(|only| only.as_str() == name));
     ensure!(

@@ -8,12 +8,12 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use tombolo_clusterset::{ClusterId, EndpointSlice};
 
-use crate::args::{NetworkPolicy, Target};
+use crate::args::{GlobalOptions, NetworkPolicy};
 use crate::operator::BrokerRecords;
 use crate::operator::view::View;
 use crate::output::{print, warn};
 
-pub(crate) async fn run(target: &Target, args: NetworkPolicy) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: NetworkPolicy) -> Result<()> {
     let view = View::gather(target).await?;
     let policy = of_records(&view.records, &args)?;
     let yaml = serde_saphyr::to_string(&policy).context("cannot write the policy as YAML")?;

@@ -3,13 +3,13 @@
 use anyhow::Result;
 use tombolo_clusterset::model::settings::{Setting, Settings};
 
-use crate::args::{Format, Target};
+use crate::args::{Format, GlobalOptions};
 use crate::operator::settings::current_settings;
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{json, print_line};
 use crate::settings::parse_yaml;
 
-pub(crate) async fn run(target: &Target) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions) -> Result<()> {
     let mut client = BrokerConnector::from_target(target)?.connect().await?;
     let current = current_settings(&mut client)
         .await

@@ -8,14 +8,14 @@ use tombolo_clusterset::{ClusterId, ServiceKey};
 use tonic::Code;
 
 use super::warnings;
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::operator::settings::{apply_settings, current_settings};
 use crate::operator::view::View;
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{print_line, warn};
 
 /// The importers of each service with such a grant. Brokers of earlier releases have none.
-pub(super) async fn list(target: &Target) -> Result<BTreeMap<ServiceKey, BTreeSet<ClusterId>>> {
+pub(super) async fn list(target: &GlobalOptions) -> Result<BTreeMap<ServiceKey, BTreeSet<ClusterId>>> {
     let mut client = BrokerConnector::from_target(target)?.connect().await?;
     let settings = match current_settings(&mut client).await {
         Ok(current) => current.settings,
@@ -32,7 +32,7 @@ pub(super) async fn list(target: &Target) -> Result<BTreeMap<ServiceKey, BTreeSe
 
 /// None for `importers` clears the grant. It prints the earlier value, so that an operator can restore it after an emergency.
 pub(super) async fn set(
-    target: &Target,
+    target: &GlobalOptions,
     service: ServiceKey,
     importers: Option<BTreeSet<ClusterId>>,
 ) -> Result<()> {

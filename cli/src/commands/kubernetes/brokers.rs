@@ -30,7 +30,7 @@ use tombolo_trust::shell::files::IdentityDir;
 use self::restore::{Backup, check_no_brokers};
 use super::credential::{Runner, read_folder, read_text, store_credential};
 use super::progress::ProgressLines;
-use crate::args::{InstallBroker, Target};
+use crate::args::{GlobalOptions, InstallBroker};
 use crate::commands::broker_add;
 use crate::commands::broker_group::LOST_RESTRICTIONS;
 use crate::commands::status::group_status;
@@ -71,7 +71,7 @@ struct Folder<'a> {
     runner: Runner,
 }
 
-pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: InstallBroker) -> Result<()> {
     let InstallBroker {
         kube,
         values,
@@ -204,7 +204,7 @@ pub(crate) async fn run(target: &Target, args: InstallBroker) -> Result<()> {
 
 /// On an installation of the chart, the command changes nothing.
 async fn fetch_folder(
-    target: &Target,
+    target: &GlobalOptions,
     cluster: &Cluster,
     namespace: &str,
     existing: &Installed,

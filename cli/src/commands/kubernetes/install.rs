@@ -18,10 +18,10 @@ use tombolo_install::{istio, yaml};
 
 use super::options::layers;
 use super::progress::ProgressLines;
-use crate::args::{Install, InstallPart, Target};
+use crate::args::{GlobalOptions, Install, InstallPart};
 use crate::output::{print, print_line, table, warn};
 
-pub(crate) async fn run(target: &Target, args: Install) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: Install) -> Result<()> {
     if let Some(part) = args.part {
         return install_part(target, part).await;
     }
@@ -65,7 +65,7 @@ pub(crate) async fn run(target: &Target, args: Install) -> Result<()> {
     print_line(yaml::documents(&all)?.trim_end())
 }
 
-async fn install_part(target: &Target, part: InstallPart) -> Result<()> {
+async fn install_part(target: &GlobalOptions, part: InstallPart) -> Result<()> {
     let (kube, remove, dry_run) = match part {
         InstallPart::Broker(broker) => return super::brokers::run(target, *broker).await,
         InstallPart::Dns {
@@ -105,7 +105,7 @@ struct Row {
     why: &'static str,
 }
 
-fn explain(target: &Target) -> Result<()> {
+fn explain(target: &GlobalOptions) -> Result<()> {
     let row = |who: &'static str| {
         move |permission: &Permission| Row {
             who,

@@ -18,7 +18,7 @@ use tombolo_trust::JoinToken;
 
 use super::options::surveyed_layers;
 use super::progress::ProgressLines;
-use crate::args::{JoinKube, Target};
+use crate::args::{GlobalOptions, JoinKube};
 use crate::operator::view::View;
 use crate::output::{print, warn};
 
@@ -53,7 +53,7 @@ pub(crate) struct MembershipArgs {
 }
 
 pub(crate) async fn run(
-    target: &Target,
+    target: &GlobalOptions,
     context: &str,
     kube: &JoinKube,
     join_args: MembershipArgs,
@@ -135,7 +135,7 @@ pub(crate) async fn run(
 
 /// Prints the result. Failed checks were already printed.
 pub(super) fn finish(
-    target: &Target,
+    target: &GlobalOptions,
     cluster: &Cluster,
     request: &JoinRequest,
     outcome: Result<JoinReport, Error>,
@@ -220,7 +220,7 @@ fn cluster_id(kube: &JoinKube, token: Option<&str>) -> Result<Option<ClusterId>>
 }
 
 /// Address ranges of other members, if an operator identity is given.
-async fn members_at_brokers(target: &Target) -> Result<Vec<MemberRanges>> {
+async fn members_at_brokers(target: &GlobalOptions) -> Result<Vec<MemberRanges>> {
     let mut members = Vec::new();
     if target.identity.is_some() {
         let records = View::gather(target).await?.records;

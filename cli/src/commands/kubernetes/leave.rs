@@ -10,7 +10,7 @@ use tombolo_install::shell::node_mode;
 use tombolo_install::shell::progress::Progress;
 
 use super::progress::ProgressLines;
-use crate::args::{Leave, Target};
+use crate::args::{GlobalOptions, Leave};
 use crate::output::{confirm, print};
 
 /// The result in the format of `-o json`.
@@ -24,7 +24,7 @@ struct LeaveResult {
     dns_by_hand: bool,
 }
 
-pub(crate) async fn run(target: &Target, context: &str, args: &Leave) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, context: &str, args: &Leave) -> Result<()> {
     ensure!(
         args.peers.iter().all(|peer| peer != context),
         "--peer-context names {context}, which is the cluster that leaves; name another member"

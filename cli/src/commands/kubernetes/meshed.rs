@@ -9,7 +9,7 @@ use tombolo_install::shell::meshed::{PodListing, Scope, list, wait};
 use tombolo_install::shell::targets::why_unmeshed;
 
 use super::progress::ProgressLines;
-use crate::args::{Meshed, Target};
+use crate::args::{GlobalOptions, Meshed};
 use crate::commands::get::text_or_dash;
 use crate::operator::lagging::mark_lagging;
 use crate::output::{Tone, eprint_line, paint, print, table, warn};
@@ -56,7 +56,7 @@ impl From<MeshedPod> for MeshedItem {
     }
 }
 
-pub(crate) async fn run(target: &Target, args: Meshed) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: Meshed) -> Result<()> {
     let cluster = Cluster::connect(&args.kube.context, args.kube.kubeconfig.as_deref()).await?;
     let scope = Scope {
         namespace: args.namespace,

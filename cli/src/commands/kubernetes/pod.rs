@@ -14,7 +14,7 @@ use tombolo_install::shell::meshed::explain_pod;
 
 use self::knowledge::{Knowledge, SidecarState};
 use super::meshed::MeshedItem;
-use crate::args::{ExplainPod, Target};
+use crate::args::{ExplainPod, GlobalOptions};
 use crate::operator::admin::Admin;
 use crate::output::{Tone, paint, print, warn};
 
@@ -58,7 +58,7 @@ struct NetworkPolicyItem {
     egress: bool,
 }
 
-pub(crate) async fn run(target: &Target, args: ExplainPod) -> Result<()> {
+pub(crate) async fn run(target: &GlobalOptions, args: ExplainPod) -> Result<()> {
     let ExplainPod { pod, kube } = args;
     let cluster = Cluster::connect(&kube.context, kube.kubeconfig.as_deref()).await?;
     let (mut explained, gaps) =

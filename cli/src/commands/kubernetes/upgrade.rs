@@ -17,10 +17,10 @@ use tombolo_install::upgrade_notes::moved_traffic;
 
 use super::options::installed_layers;
 use super::progress::ProgressLines;
-use crate::args::{Target, Upgrade};
+use crate::args::{GlobalOptions, Upgrade};
 use crate::output::eprint_line;
 
-pub(crate) async fn run(target: &Target, args: Upgrade) -> Result<ExitCode> {
+pub(crate) async fn run(target: &GlobalOptions, args: Upgrade) -> Result<ExitCode> {
     let cluster = Cluster::connect(&args.kube.context, args.kube.location.kubeconfig.as_deref()).await?;
     let namespace = args.kube.location.namespace;
     let installed = upgradable(&cluster, namespace.as_str()).await?;

@@ -15,7 +15,7 @@ use tombolo_install::verify::causes::{Circumstances, likely_cause};
 use tombolo_install::verify::trials::{Check, Figures, Row};
 
 use super::progress::ProgressLines;
-use crate::args::{Clusters, Target};
+use crate::args::{Clusters, GlobalOptions};
 use crate::operator::pods::query_cluster;
 use crate::output::{Tone, paint, print, print_error, table, warn};
 
@@ -33,7 +33,11 @@ struct Item {
     cause: Option<String>,
 }
 
-pub(crate) async fn run(target: &Target, args: &Clusters, namespace: Option<&Namespace>) -> Result<ExitCode> {
+pub(crate) async fn run(
+    target: &GlobalOptions,
+    args: &Clusters,
+    namespace: Option<&Namespace>,
+) -> Result<ExitCode> {
     if args.contexts.len() < 2 {
         bail!("name at least two members: tombolo verify --context east --context west");
     }

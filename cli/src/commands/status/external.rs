@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use tombolo_trust::chain::EXPIRY_WARNING;
 
 use super::QUERY_TIMEOUT;
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::commands::ca::Chain;
 use crate::commands::trust::Domain;
 use crate::finding::Finding;
@@ -16,7 +16,7 @@ use crate::operator::view::now_unix_ms;
 use crate::output::format_duration;
 
 /// There are none if no broker answers. Other findings report that.
-pub(super) async fn findings(target: &Target) -> Vec<Finding> {
+pub(super) async fn findings(target: &GlobalOptions) -> Vec<Finding> {
     let asked = async { external_trust(&BrokerConnector::from_target(target)?).await };
     let Ok(Ok(trust)) = timeout(QUERY_TIMEOUT, asked).await else {
         return Vec::new();

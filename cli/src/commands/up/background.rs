@@ -12,7 +12,7 @@ use rustix::fs::{FlockOperation, flock};
 use tokio::time::timeout;
 
 use super::FOREGROUND_HINT;
-use crate::args::{Format, Target, Up};
+use crate::args::{Format, GlobalOptions, Up};
 use crate::interrupt::interrupted;
 use crate::layout::Layout;
 use crate::local::control::{self, Answer, Request};
@@ -22,7 +22,7 @@ use crate::local::supervisor::POLL_INTERVAL;
 use crate::output::print_line;
 
 /// Starts `up` in the background and returns when it is ready.
-pub(super) async fn detach(target: &Target, args: &Up, layout: &Layout) -> Result<ExitCode> {
+pub(super) async fn detach(target: &GlobalOptions, args: &Up, layout: &Layout) -> Result<ExitCode> {
     drop(lock(layout)?);
     let log = layout.logs().join("up.log");
     let file = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
@@ -99,7 +99,7 @@ fn show_new_lines(log: &Path, from: usize) -> Result<usize> {
 }
 
 /// Stops the `up` of the data directory and waits until it has exited.
-pub(crate) async fn down(target: &Target) -> Result<ExitCode> {
+pub(crate) async fn down(target: &GlobalOptions) -> Result<ExitCode> {
     let layout = Layout::new(&target.data_dir);
     control::ask(&layout.root, &Request::Down).await?;
     let path = layout.lock();

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use crate::args::Target;
+use crate::args::GlobalOptions;
 use crate::site::Site;
 
 /// The data directory that commands use without `--data-dir`.
 const DEFAULT_DATA_DIR: &str = ".tombolo";
 
-pub(super) fn text(target: &Target, sites: &[Site]) -> String {
+pub(super) fn text(target: &GlobalOptions, sites: &[Site]) -> String {
     let data_dir = match target.data_dir == Path::new(DEFAULT_DATA_DIR) {
         true => String::new(),
         false => format!(" --data-dir {}", target.data_dir.display()),

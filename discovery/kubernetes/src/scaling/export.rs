@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::model::capacity::Constraint;
 use tombolo_clusterset::operations::scaling::{
-    Floor, Memory, Request, ScaledService, Situation, Target, Write,
+    Floor, Memory, Request, ScaleTarget, ScaledService, Situation, Write,
 };
 
 use super::managers::Manager;
@@ -117,7 +117,7 @@ impl ScaledExport {
         self.floor.memory.cover.saturating_sub(reading.workload.replicas)
     }
 
-    pub(crate) fn target(&self) -> Option<&Target> {
+    pub(crate) fn target(&self) -> Option<&ScaleTarget> {
         self.request.as_ref().map(|request| &request.target)
     }
 
@@ -177,7 +177,7 @@ impl ScaledExport {
     }
 
     /// The workload, if it must be read now, and its ready pods.
-    pub(crate) fn due_read(&self, now: Instant) -> Option<(Target, u32)> {
+    pub(crate) fn due_read(&self, now: Instant) -> Option<(ScaleTarget, u32)> {
         let is_settled = self
             .reading
             .as_ref()
@@ -338,7 +338,7 @@ mod tests {
             (forbidden.clone(), READ_BUSY_EVERY, true),
             (forbidden, RELEASE_PATIENCE, false),
             (
-                Problem::NotFound(Target::Hpa("web".to_owned())),
+                Problem::NotFound(ScaleTarget::Hpa("web".to_owned())),
                 READ_BUSY_EVERY,
                 false,
             ),

@@ -1,6 +1,6 @@
 //! Why a workload is not scaled.
 
-use tombolo_clusterset::operations::scaling::{RequestError, Target};
+use tombolo_clusterset::operations::scaling::{RequestError, ScaleTarget};
 
 use crate::failure::Failure;
 
@@ -11,13 +11,13 @@ pub enum Problem {
     #[error(transparent)]
     Annotation(#[from] RequestError),
     #[error("{0} does not exist in this namespace; create it, or correct tombolo.io/scale")]
-    NotFound(Target),
+    NotFound(ScaleTarget),
     #[error(
         "hpa/{0} scales no Deployment, and Tombolo scales nothing else; name another one in tombolo.io/scale"
     )]
     NoDeployment(String),
     #[error("the Service does not select the pods of {0}; correct tombolo.io/scale")]
-    OtherPods(Target),
+    OtherPods(ScaleTarget),
     #[error("an autoscaler writes the replicas of this Deployment; set tombolo.io/scale to hpa/{0}")]
     Autoscaled(String),
     #[error(
@@ -33,7 +33,7 @@ pub enum Problem {
 
 impl Problem {
     /// What the failure of a request about `target` means.
-    pub(crate) fn of(failure: Failure, target: &Target) -> Self {
+    pub(crate) fn of(failure: Failure, target: &ScaleTarget) -> Self {
         match failure {
             Failure::NotFound | Failure::NamespaceTerminating => Self::NotFound(target.clone()),
             Failure::Forbidden(message) => Self::Forbidden(message),

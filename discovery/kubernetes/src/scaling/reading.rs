@@ -6,7 +6,7 @@ use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
-use tombolo_clusterset::operations::scaling::{Autoscaler, Target, Workload};
+use tombolo_clusterset::operations::scaling::{Autoscaler, ScaleTarget, Workload};
 
 use super::managers::Manager;
 use super::problem::Problem;
@@ -71,8 +71,8 @@ impl Reading {
 /// The Deployment that `hpa` scales.
 pub(crate) fn deployment_of(hpa: &HorizontalPodAutoscaler) -> Result<String, Problem> {
     let reference = hpa.spec.as_ref().map(|spec| &spec.scale_target_ref);
-    match reference.and_then(|one| Target::parse(&format!("{}/{}", one.kind, one.name))) {
-        Some(Target::Deployment(name)) => Ok(name),
+    match reference.and_then(|one| ScaleTarget::parse(&format!("{}/{}", one.kind, one.name))) {
+        Some(ScaleTarget::Deployment(name)) => Ok(name),
         _ => Err(Problem::NoDeployment(hpa.name_any())),
     }
 }

@@ -17,5 +17,5 @@ mod workload;
 pub use floor::{Floor, Memory, RELEASE_AFTER};
 pub use losses::Losses;
 pub use need::{ScaledService, Situation, ramps};
-pub use request::{Range, Request, RequestError, SERVICES_MAX, Target};
+pub use request::{Range, Request, RequestError, SERVICES_MAX, ScaleTarget};
 pub use workload::{Autoscaler, Workload, Write};

@@ -61,7 +61,7 @@ impl Default for LinkSettings {
 
 /// A cluster to which this process may have tunnels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Target {
+pub struct PeerCluster {
     /// The addresses of its gateways.
     pub addresses: Vec<SocketAddr>,
     /// Its lease at the brokers.
@@ -70,7 +70,7 @@ pub struct Target {
     pub cadence: Cadence,
 }
 
-impl Target {
+impl PeerCluster {
     /// The targets of a gateway: all other members.
     #[must_use]
     pub fn members(snapshot: &Snapshot) -> BTreeMap<ClusterId, Self> {

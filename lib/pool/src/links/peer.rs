@@ -19,7 +19,7 @@ use self::datagrams::DatagramTunnel;
 use super::address::Address;
 use super::demand::{HOLD, PeakDemand, Search};
 use super::member::Member;
-use super::{Action, Dial, LinkSettings, Target, TunnelId, TunnelInfo, Usage};
+use super::{Action, Dial, LinkSettings, PeerCluster, TunnelId, TunnelInfo, Usage};
 use crate::choice::PoolLimit;
 
 /// A sidecar closes its tunnels so long after their last flow. Calls often come in bursts.
@@ -80,7 +80,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn set_target(&mut self, target: &Target, now: Instant) -> Vec<Action> {
+    pub(super) fn set_target(&mut self, target: &PeerCluster, now: Instant) -> Vec<Action> {
         let gateways = &target.addresses;
         self.is_member = true;
         self.lease = target.lease;

@@ -207,7 +207,7 @@ fn gateways_of_a_flat_network_are_dialled_at_their_network_addresses() {
         eks.network = Label::parse(network).unwrap();
         eks.network_gateways = network_gateways.iter().map(|text| address(text)).collect();
 
-        let target = &Target::members(&snapshot)["eks"];
+        let target = &PeerCluster::members(&snapshot)["eks"];
         assert_eq!(
             (&target.addresses[..], target.cadence),
             (&[address(expected)][..], cadence)
@@ -225,5 +225,5 @@ fn clusters_without_imports_are_probed_rarely() {
     let mut snapshot = fixtures::snapshot();
     snapshot.imports.clear();
 
-    assert_eq!(Target::members(&snapshot)["eks"].cadence, Cadence::Rare);
+    assert_eq!(PeerCluster::members(&snapshot)["eks"].cadence, Cadence::Rare);
 }

@@ -15,7 +15,7 @@ use tracing::{debug, info};
 
 use super::pool::Pool;
 use super::view::{LinkTunnels, View};
-use crate::links::{Action, Dial, LinkSettings, Links, Target, TunnelId, TunnelInfo, TunnelStatus};
+use crate::links::{Action, Dial, LinkSettings, Links, PeerCluster, TunnelId, TunnelInfo, TunnelStatus};
 
 /// Queue of events: two for each of 250 clusters. Their senders wait while it is full.
 const EVENT_QUEUE: usize = 512;
@@ -79,7 +79,7 @@ impl Dialler {
     }
 
     /// Sets the clusters and their gateways. The tunnels to other clusters are closed.
-    pub fn set_targets(&mut self, targets: &BTreeMap<ClusterId, Target>) {
+    pub fn set_targets(&mut self, targets: &BTreeMap<ClusterId, PeerCluster>) {
         let actions = self.links.set_targets(targets, self.now());
         self.act(actions);
     }

@@ -86,7 +86,7 @@ impl Requests {
 
     fn record(&self) -> Record<'_> {
         let mut record = self.forwarder.record();
-        record.gateway = Some(&self.connection.gateway.service);
+        record.ingress = Some(&self.connection.gateway.service);
         // Requests that get no backend count for the Gateway.
         record.labels.service = Some(self.connection.gateway.service.clone());
         record

@@ -27,7 +27,7 @@ use super::policy::Policy;
 use super::{Connection, Edge, GatewayState, forwarding};
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
-use crate::http::{Session, Target};
+use crate::http::{HttpTarget, Session};
 use crate::outbound::routing::{self, Router};
 use crate::telemetry::Record;
 
@@ -88,7 +88,7 @@ impl<'s> Steps<'s> {
         router: Router<'_>,
         head: &mut RequestHead,
         record: &mut Record<'_>,
-    ) -> Step<Target> {
+    ) -> Step<HttpTarget> {
         record.client = self.client;
         record.is_secure = head.is_secure;
 
@@ -171,7 +171,7 @@ impl<'s> Steps<'s> {
         router: Router<'_>,
         head: &mut RequestHead,
         record: &mut Record<'_>,
-    ) -> Step<Target> {
+    ) -> Step<HttpTarget> {
         let gateway = &self.served.gateway;
         let (port, server_name) = self.place();
         let called = self.called;

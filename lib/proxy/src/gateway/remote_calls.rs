@@ -26,7 +26,7 @@ use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::flow::Client;
 use crate::flow::detect::{self, Protocol as Spoken};
-use crate::http::{self, Downstream, Exchange, Handler, NextStep, Role, Session, Target};
+use crate::http::{self, Downstream, Exchange, Handler, HttpTarget, NextStep, Role, Session};
 use crate::telemetry::{Bytes, End, FlowError, FlowRecord, Record};
 use crate::upstream::endpoints::Endpoint;
 use crate::upstream::port::Port;
@@ -184,8 +184,8 @@ impl ReadFlow {
 }
 
 impl RequestHandler {
-    fn target(&self, head: &RequestHead) -> Target {
-        Target::new(&self.session, head, None, Arc::clone(&self.port), None)
+    fn target(&self, head: &RequestHead) -> HttpTarget {
+        HttpTarget::new(&self.session, head, None, Arc::clone(&self.port), None)
     }
 }
 

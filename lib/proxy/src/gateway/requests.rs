@@ -28,7 +28,7 @@ use crate::changes::Subscription;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::http::{
-    self, Dialler, Downstream, Exchange, GatewayClient, Handler, NextStep, Role, Session, Target,
+    self, Dialler, Downstream, Exchange, GatewayClient, Handler, HttpTarget, NextStep, Role, Session,
 };
 use crate::stream::revocable;
 use crate::telemetry::{End, EndpointLabels, ErrorKind, FlowError, FlowRecord, Record};
@@ -251,7 +251,7 @@ impl RequestHandler {
         record
     }
 
-    fn target(&self, head: &RequestHead) -> Result<Target, NoRoute> {
+    fn target(&self, head: &RequestHead) -> Result<HttpTarget, NoRoute> {
         let requests = &self.connection.requests;
         let snapshot = &requests
             .upstream
@@ -263,7 +263,7 @@ impl RequestHandler {
 
         let port = requests.upstream.port(view, &requests.port)?;
 
-        let mut target = Target::new(&self.session, head, None, port, None);
+        let mut target = HttpTarget::new(&self.session, head, None, port, None);
         target.leaves_cluster = requests.has_kube_proxy && !has_detour(snapshot, &requests.port);
         Ok(target)
     }

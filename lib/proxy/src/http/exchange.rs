@@ -28,7 +28,7 @@ use super::boxed;
 use super::downstream::{PinnedConnection, Role, Session};
 use super::replay::{KEPT_MAX, ReadCount, Replay};
 use super::reply::Reply;
-use super::target::{Target, limit};
+use super::target::{HttpTarget, limit};
 use crate::codec::body::Body;
 use crate::codec::message::{Frame, RequestHead};
 use crate::codec::{Version, translate};
@@ -79,7 +79,7 @@ impl Exchange<'_> {
     pub(crate) async fn forward(
         &mut self,
         session: &Session,
-        target: &Target,
+        target: &HttpTarget,
         record: &mut Record<'_>,
         mirror: Mirror<'_>,
     ) -> io::Result<NextStep> {
@@ -112,11 +112,11 @@ impl Exchange<'_> {
         }
     }
 
-    /// Sends a copy of another request. It counts against `permit` instead of the limit of requests.
-    pub(crate) async fn send_copy(
+    /// Sends a mirrored request. It counts against `permit` instead of the limit of requests.
+    pub(crate) async fn send_mirrored(
         &mut self,
         session: &Session,
-        target: &Target,
+        target: &HttpTarget,
         permit: &RequestPermit<'_>,
         record: &mut Record<'_>,
     ) {
@@ -124,7 +124,7 @@ impl Exchange<'_> {
             .send_with_retries(session, target, permit, &ReadCount::default(), record, &|_, _| {})
             .await
         {
-            tracing::debug!(?error, "a copy of a request failed");
+            tracing::debug!(?error, "a mirrored request failed");
         }
     }
 
@@ -171,7 +171,7 @@ impl Exchange<'_> {
     async fn fail(
         &mut self,
         session: &Session,
-        target: &Target,
+        target: &HttpTarget,
         failure: Failure,
         record: &mut Record<'_>,
     ) -> io::Result<NextStep> {
@@ -236,7 +236,7 @@ impl Exchange<'_> {
     async fn send_with_retries(
         &mut self,
         session: &Session,
-        target: &Target,
+        target: &HttpTarget,
         running: &RequestPermit<'_>,
         read: &ReadCount,
         record: &mut Record<'_>,
@@ -306,7 +306,7 @@ impl Exchange<'_> {
         record: &mut Record<'_>,
     ) -> io::Result<NextStep> {
         record.answered_here(&mut answer.head, answer.cause, &answer.body);
-        if record.gateway.is_some() {
+        if record.ingress.is_some() {
             answer.conceal();
         }
 
@@ -329,7 +329,7 @@ impl Exchange<'_> {
 /// reason.
 pub(crate) async fn connect_ahead(
     session: &Session,
-    target: &Target,
+    target: &HttpTarget,
     head: &RequestHead,
 ) -> Result<(), String> {
     let downstream = &session.downstream;

@@ -21,7 +21,7 @@ use crate::upstream::port::Port;
 
 /// Where a request goes.
 #[derive(Debug)]
-pub(crate) struct Target {
+pub(crate) struct HttpTarget {
     pub(crate) rule: Option<Arc<Rule>>,
     pub(crate) port: Arc<Port>,
     /// The backend of the rule. None for the service that was called.
@@ -69,7 +69,7 @@ impl HeaderChange {
     }
 }
 
-impl Target {
+impl HttpTarget {
     pub(crate) fn new(
         session: &Session,
         head: &RequestHead,

@@ -17,7 +17,7 @@ use super::probe::{self, Scheme};
 use crate::codec::Version;
 use crate::codec::body::Body;
 use crate::codec::message::RequestHead;
-use crate::http::{Downstream, Exchange, Handler, KeptResponse, NextStep, Reply, Role, Session, Target};
+use crate::http::{Downstream, Exchange, Handler, HttpTarget, KeptResponse, NextStep, Reply, Role, Session};
 use crate::telemetry::Record;
 use crate::transport::opening::Content;
 use crate::upstream::endpoints::Endpoint;
@@ -64,8 +64,8 @@ impl Requests {
         }
     }
 
-    fn target(&self, head: &RequestHead) -> Target {
-        Target::new(&self.session, head, None, Arc::clone(&self.inbound.port), None)
+    fn target(&self, head: &RequestHead) -> HttpTarget {
+        HttpTarget::new(&self.session, head, None, Arc::clone(&self.inbound.port), None)
     }
 
     /// Answers with the application's status. The kubelet has the time limit, and closes its connection then.

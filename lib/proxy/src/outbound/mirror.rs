@@ -1,4 +1,4 @@
-//! Copies of requests to other backends. Their responses are dropped.
+//! Mirrors requests to other backends. Their responses are dropped.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,23 +15,23 @@ use super::routing::{Router, edge_port, edge_version};
 use crate::callee::{Callee, PortId};
 use crate::codec::body::Body;
 use crate::codec::message::{Length, RequestHead};
-use crate::http::{Exchange, Reply, Session, Target};
+use crate::http::{Exchange, HttpTarget, Reply, Session};
 use crate::telemetry::Record;
 use crate::upstream::counts::RequestPermit;
 
-/// Maximum number of copies that run at once for one backend. Their bodies take at most 16 MiB. Further
-/// requests are not copied.
-const COPIES_MAX: u32 = 256;
+/// Maximum number of mirrored requests that run at once for one backend. Their bodies take at most 16 MiB. Further
+/// requests are not mirrored.
+const MIRRORED_MAX: u32 = 256;
 
-/// Time limit of a copy whose rule has none.
-const COPY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit of a mirrored request whose rule has none.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends the copies that the rule of `target` wants. `body` is the whole body of the request.
+/// Mirrors a request as the rule of `target` says. `body` is the whole body of the request.
 pub(super) fn send(
     outbound: &Outbound,
     session: &Session,
     callee: &Callee,
-    target: &Target,
+    target: &HttpTarget,
     head: &RequestHead,
     body: &[Bytes],
 ) {
@@ -47,7 +47,7 @@ pub(super) fn send(
             };
 
             let body = body.iter().cloned().collect();
-            let copy = copy(
+            let mirrored = send_one(
                 session,
                 callee.clone(),
                 mirror.clone(),
@@ -55,14 +55,14 @@ pub(super) fn send(
                 head.clone(),
                 body,
             );
-            tokio::spawn(timeout(limit.unwrap_or(COPY_TIMEOUT), copy));
+            tokio::spawn(timeout(limit.unwrap_or(MIRROR_TIMEOUT), mirrored));
         }
     }
 }
 
 /// `edge_route` is the kind of the route if this process is the edge. Port and version are then chosen as for
 /// its other backends.
-async fn copy(
+async fn send_one(
     session: Session,
     callee: Callee,
     mirror: Mirror,
@@ -86,12 +86,12 @@ async fn copy(
         Ok((router.port(&id, None)?, router))
     });
     let Ok((port, router)) = found else {
-        return tracing::debug!(service = %mirror.backend.service, "a copy of a request has no backend");
+        return tracing::debug!(service = %mirror.backend.service, "a mirrored request has no backend");
     };
 
     let counts = Arc::clone(&port.counts);
-    let Some(permit) = RequestPermit::begin(&counts.copies, Some(COPIES_MAX)) else {
-        return tracing::debug!(service = %mirror.backend.service, "too many copies wait for their backend");
+    let Some(permit) = RequestPermit::begin(&counts.mirrored, Some(MIRRORED_MAX)) else {
+        return tracing::debug!(service = %mirror.backend.service, "too many mirrored requests wait for their backend");
     };
 
     let length = body.iter().map(Bytes::len).sum::<usize>();
@@ -102,7 +102,7 @@ async fn copy(
     head.expects_continue = false;
     head.upgrade = None;
 
-    let target = Target::new(&session, &head, None, port, Some(mirror.backend));
+    let target = HttpTarget::new(&session, &head, None, port, Some(mirror.backend));
     let Ok(mut target) = router.complete_target(target, &head).await else {
         return;
     };
@@ -122,5 +122,7 @@ async fn copy(
         body: Body::Kept(body),
         reply: Reply::Nobody,
     };
-    exchange.send_copy(&session, &target, &permit, &mut record).await;
+    exchange
+        .send_mirrored(&session, &target, &permit, &mut record)
+        .await;
 }

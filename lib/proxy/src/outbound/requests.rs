@@ -14,7 +14,7 @@ use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
-use crate::http::{Downstream, Exchange, Handler, NextStep, Session, Target};
+use crate::http::{Downstream, Exchange, Handler, HttpTarget, NextStep, Session};
 use crate::telemetry::Record;
 
 /// A client and what it has called.
@@ -109,12 +109,12 @@ impl Requests {
         session
     }
 
-    /// Sends a request to its target, with the faults and the copies that its rule wants.
+    /// Sends a request to its target, with the faults and the mirrors that its rule wants.
     pub(crate) async fn forward(
         &self,
         session: &Session,
         exchange: &mut Exchange<'_>,
-        target: &Target,
+        target: &HttpTarget,
         record: &mut Record<'_>,
     ) -> io::Result<NextStep> {
         if record.labels.service.as_ref() != Some(&target.port.id.service) {

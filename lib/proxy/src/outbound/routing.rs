@@ -24,7 +24,7 @@ use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
-use crate::http::{Session, Target};
+use crate::http::{HttpTarget, Session};
 use crate::policies::PolicySet;
 use crate::telemetry::Record;
 use crate::upstream::backends::Side;
@@ -32,7 +32,7 @@ use crate::upstream::port::Port;
 use crate::upstream::{NoRoute, View};
 
 /// The target of a request, or a response of this process.
-pub(crate) type Routing = Result<Target, Box<LocalResponse>>;
+pub(crate) type Routing = Result<HttpTarget, Box<LocalResponse>>;
 
 /// Routes one request by one state of the clusterset.
 #[derive(Debug)]
@@ -113,7 +113,7 @@ impl<'r> Router<'r> {
             Callee::Service(id) => self.port(id, None).map_err(|error| unavailable(head, &error))?,
             Callee::Address(to) | Callee::Application(to) => self.session.upstream.unlisted_port(*to),
         };
-        self.complete_target(Target::new(self.session, head, None, port, None), head)
+        self.complete_target(HttpTarget::new(self.session, head, None, port, None), head)
             .await
     }
 
@@ -141,7 +141,7 @@ impl<'r> Router<'r> {
             }
             _ => {
                 let port = outside.upstream.unlisted_port(outside.to);
-                let mut target = Target::new(self.session, head, None, port, None);
+                let mut target = HttpTarget::new(self.session, head, None, port, None);
                 target.ends_client_at_failure = true;
                 Ok(target)
             }
@@ -182,12 +182,12 @@ impl<'r> Router<'r> {
         let port = self
             .port(&id, called)
             .map_err(|error| unavailable(head, &error))?;
-        Ok(Target::new(self.session, head, None, port, None))
+        Ok(HttpTarget::new(self.session, head, None, port, None))
     }
 
     /// The target with all its addresses. If its rule asks for TLS that cannot be given, the request must not
     /// go out in another way.
-    pub(super) async fn complete_target(&self, mut target: Target, head: &RequestHead) -> Routing {
+    pub(super) async fn complete_target(&self, mut target: HttpTarget, head: &RequestHead) -> Routing {
         if let (Some(lookup), None) = (&target.port.lookup, &target.policy().refusal) {
             let port = Box::pin(self.session.upstream.resolve(lookup)).await;
             target.port = port.map_err(|error| unavailable(head, &error))?;
@@ -219,8 +219,15 @@ impl<'r> Router<'r> {
             ),
         };
 
-        let passed =
-            |head: &RequestHead| Ok(Target::new(self.session, head, None, Arc::clone(&called), None));
+        let passed = |head: &RequestHead| {
+            Ok(HttpTarget::new(
+                self.session,
+                head,
+                None,
+                Arc::clone(&called),
+                None,
+            ))
+        };
         self.apply_routes(head, &called.routes, id, find, passed, record)
     }
 
@@ -335,7 +342,7 @@ impl<'r> Router<'r> {
             change_request(rule, backend, sender, head);
         }
 
-        Ok(Target::new(session, head, rule, port, Some(backend.clone())))
+        Ok(HttpTarget::new(session, head, rule, port, Some(backend.clone())))
     }
 
     /// The port `id`. For a host outside the clusterset, `called` is the address that the client called.
@@ -407,7 +414,7 @@ pub(crate) fn availability(
 
 /// The version that a backend of the edge gets. Browsers speak HTTP/2 to the edge, but most applications do
 /// not.
-pub(crate) fn edge_version(target: &Target, head: &RequestHead, client: Version) -> Version {
+pub(crate) fn edge_version(target: &HttpTarget, head: &RequestHead, client: Version) -> Version {
     let kind = head.headers.get("content-type").unwrap_or_default();
     let is_grpc = client == Version::Http2 && head.is_grpc() && !kind.starts_with(b"application/grpc-web");
     let is_grpc_route = target

@@ -55,8 +55,8 @@ pub(crate) struct Record<'t> {
     /// Why this process has answered or ended the call itself.
     pub(crate) reason: String,
     is_counted: bool,
-    /// The Gateway, if the client is outside the clusterset. Only the record gets the reason for an error then.
-    pub(crate) gateway: Option<&'t ServiceKey>,
+    /// The ingress gateway, if the client is outside the clusterset. Only the record gets the reason for an error then.
+    pub(crate) ingress: Option<&'t ServiceKey>,
     /// Whether such a client has used TLS.
     pub(crate) is_secure: bool,
     /// For a call to the edge without a readable request: the settings of its Gateway.
@@ -164,7 +164,7 @@ impl<'t> Record<'t> {
         self.sample_without_head();
     }
 
-    /// A call of `client` to `port`. Copies, and calls to authorizers and collectors, are never counted.
+    /// A call of `client` to `port`. Mirrored requests, and calls to authorizers and collectors, are never counted.
     pub(crate) fn begin(telemetry: &'t Telemetry, labels: Labels, client: SocketAddr, port: u16) -> Self {
         Self {
             telemetry,
@@ -179,7 +179,7 @@ impl<'t> Record<'t> {
             tries: 0,
             reason: String::new(),
             is_counted: false,
-            gateway: None,
+            ingress: None,
             is_secure: false,
             settings: None,
             sample: None,
@@ -469,7 +469,7 @@ impl<'t> Record<'t> {
 
         let process = &self.telemetry.process;
         let details = Details {
-            gateway: self.gateway.cloned(),
+            gateway: self.ingress.cloned(),
             began: process.seams.clock.wall() - process.now().saturating_duration_since(self.began),
             client: self.client,
             by_address: self.by_address.take(),

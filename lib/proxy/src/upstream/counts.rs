@@ -18,8 +18,8 @@ pub(crate) struct Counts {
     pub(crate) requests: AtomicU32,
     /// Requests that wait for a connection.
     pub(crate) pending: AtomicU32,
-    /// Copies of requests that run.
-    pub(crate) copies: AtomicU32,
+    /// Mirrored requests that run.
+    pub(crate) mirrored: AtomicU32,
     /// Open connections.
     connections: AtomicU32,
     /// The same by cluster, while they are limited. Each permit refers to its entry.
@@ -50,7 +50,7 @@ impl Counts {
             retries: BudgetCounter::new(now),
             requests: AtomicU32::new(0),
             pending: AtomicU32::new(0),
-            copies: AtomicU32::new(0),
+            mirrored: AtomicU32::new(0),
             connections: AtomicU32::new(0),
             limited: Mutex::default(),
             freed: Notify::new(),

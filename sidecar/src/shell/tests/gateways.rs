@@ -10,7 +10,7 @@ use tokio::io::AsyncReadExt;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, LinkState};
 use tombolo_daemon::Seams;
-use tombolo_pool::links::{LinkSettings, Target};
+use tombolo_pool::links::{LinkSettings, PeerCluster};
 use tombolo_pool::{Dialler, Pool, Request};
 use tombolo_tunnel::{
     Endpoint, EndpointConfig, FlowHeader, LocalIdentity, NoFlows, OpenError, Refusal, Tunnel,
@@ -64,9 +64,9 @@ impl Caller {
         let pool = Pool::new(Seams::host());
         let mut dialler = Dialler::new(pool.clone(), endpoint.await.unwrap(), LinkSettings::of_sidecar(0));
 
-        let target = Target {
+        let target = PeerCluster {
             addresses: vec![gke.address],
-            ..Target::default()
+            ..PeerCluster::default()
         };
         dialler.set_targets(&[(cluster("gke"), target)].into());
         tokio::spawn(async move {

@@ -187,7 +187,8 @@ impl Site {
             }
             Step::Members { bits, variant } => {
                 let snapshot = self.members(bits, variant);
-                self.links.set_targets(&links::Target::members(&snapshot), now)
+                self.links
+                    .set_targets(&links::PeerCluster::members(&snapshot), now)
             }
             Step::Dialled { which } => match self.end_dial(which) {
                 Some(dial) => {

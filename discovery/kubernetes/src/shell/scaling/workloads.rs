@@ -10,7 +10,7 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
-use tombolo_clusterset::operations::scaling::{Floor, Memory, Target, Write};
+use tombolo_clusterset::operations::scaling::{Floor, Memory, ScaleTarget, Write};
 use tombolo_clusterset::{Namespace, ServiceName};
 
 use super::request::{patch_params, request};
@@ -47,7 +47,7 @@ impl Workloads {
     ///
     /// # Errors
     /// Why something may be left.
-    pub async fn release(&self, target: &Target, memory: Memory, now: Instant) -> Result<(), Problem> {
+    pub async fn release(&self, target: &ScaleTarget, memory: Memory, now: Instant) -> Result<(), Problem> {
         let mut floor = Floor::new(memory, now);
 
         for _ in 0..RELEASE_WRITES_MAX {
@@ -74,7 +74,7 @@ impl Workloads {
     /// Reads a workload with `ready` pods behind `service`. Dry runs show a missing permission before a failover needs it.
     pub(super) async fn examine(
         &self,
-        target: &Target,
+        target: &ScaleTarget,
         service: Option<&ServiceName>,
         ready: u32,
         is_permitted: bool,
@@ -91,7 +91,7 @@ impl Workloads {
         }
 
         if !is_permitted && !reading.workload.is_of_keda() {
-            let deployment = Target::Deployment(reading.deployment.clone());
+            let deployment = ScaleTarget::Deployment(reading.deployment.clone());
             self.patch(&deployment, patch_params().dry_run(), json!({}))
                 .await?;
             if *target != deployment {
@@ -120,12 +120,12 @@ impl Workloads {
 
     pub(super) async fn write(
         &self,
-        target: &Target,
+        target: &ScaleTarget,
         reading: &Reading,
         write: Write,
     ) -> Result<(), Problem> {
         match (write, target) {
-            (Write::Minimum(count), Target::Hpa(name)) => {
+            (Write::Minimum(count), ScaleTarget::Hpa(name)) => {
                 let metadata = json!({"resourceVersion": reading.autoscaler_version});
                 let patch = Patch::Merge(json!({"metadata": metadata, "spec": {"minReplicas": count}}));
                 let hpa = about(target, self.autoscalers.patch(name, &patch_params(), &patch)).await?;
@@ -136,7 +136,7 @@ impl Workloads {
                 let metadata = json!({"resourceVersion": reading.scale_version});
                 let change = json!({"metadata": metadata, "spec": {"replicas": count}});
                 self.patch(
-                    &Target::Deployment(reading.deployment.clone()),
+                    &ScaleTarget::Deployment(reading.deployment.clone()),
                     patch_params(),
                     change,
                 )
@@ -195,9 +195,9 @@ impl Workloads {
         causes.find_map(|cause| Manager::of_conflict(&cause.message, &reading.workload))
     }
 
-    async fn read(&self, target: &Target) -> Result<Reading, Problem> {
+    async fn read(&self, target: &ScaleTarget) -> Result<Reading, Problem> {
         let (name, hpa) = match target {
-            Target::Hpa(name) => {
+            ScaleTarget::Hpa(name) => {
                 let hpa = about(target, self.autoscalers.get(name)).await?;
                 let entries = hpa.managed_fields().to_vec();
                 (
@@ -205,7 +205,7 @@ impl Workloads {
                     Some(self.give_up_minimum(hpa, &entries).await),
                 )
             }
-            Target::Deployment(name) => {
+            ScaleTarget::Deployment(name) => {
                 let list = || async {
                     let listed =
                         about(target, self.autoscalers.list(&ListParams::default().match_any())).await;
@@ -217,27 +217,29 @@ impl Workloads {
         };
 
         let scale = about(
-            &Target::Deployment(name.clone()),
+            &ScaleTarget::Deployment(name.clone()),
             self.deployments.get_scale(&name),
         )
         .await?;
         Ok(Reading::new(scale, hpa.as_ref()))
     }
 
-    async fn patch(&self, object: &Target, params: PatchParams, change: Value) -> Result<(), Problem> {
+    async fn patch(&self, object: &ScaleTarget, params: PatchParams, change: Value) -> Result<(), Problem> {
         let patch = Patch::Merge(change);
         match object {
-            Target::Hpa(name) => about(object, self.autoscalers.patch(name, &params, &patch))
+            ScaleTarget::Hpa(name) => about(object, self.autoscalers.patch(name, &params, &patch))
                 .await
                 .map(drop),
-            Target::Deployment(name) => about(object, self.deployments.patch_scale(name, &params, &patch))
-                .await
-                .map(drop),
+            ScaleTarget::Deployment(name) => {
+                about(object, self.deployments.patch_scale(name, &params, &patch))
+                    .await
+                    .map(drop)
+            }
         }
     }
 }
 
-async fn about<T>(target: &Target, call: impl Future<Output = kube::Result<T>>) -> Result<T, Problem> {
+async fn about<T>(target: &ScaleTarget, call: impl Future<Output = kube::Result<T>>) -> Result<T, Problem> {
     request(call)
         .await
         .map_err(|failure| Problem::of(failure, target))

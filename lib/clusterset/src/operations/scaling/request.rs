@@ -21,14 +21,14 @@ const NAME_MAX: usize = 253;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// What to scale.
-    pub target: Target,
+    pub target: ScaleTarget,
     /// The bounds of the floor.
     pub range: Range,
 }
 
 /// An object in the namespace of the export.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Target {
+pub enum ScaleTarget {
     /// A HorizontalPodAutoscaler.
     Hpa(String),
     /// A Deployment without one.
@@ -86,13 +86,13 @@ impl Request {
     fn parse(target: &str, range: &str) -> Result<Self, RequestError> {
         let quoted = |text: &str| excerpt(text).escape_debug().to_string();
         Ok(Self {
-            target: Target::parse(target).ok_or_else(|| RequestError::Target(quoted(target)))?,
+            target: ScaleTarget::parse(target).ok_or_else(|| RequestError::Target(quoted(target)))?,
             range: Range::parse(range).ok_or_else(|| RequestError::Range(quoted(range)))?,
         })
     }
 }
 
-impl Target {
+impl ScaleTarget {
     /// The name becomes part of a URL, so it must be one that Kubernetes allows.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -113,7 +113,7 @@ impl Target {
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for ScaleTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Hpa(name) => write!(f, "hpa/{name}"),

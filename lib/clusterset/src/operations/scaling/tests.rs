@@ -47,7 +47,7 @@ impl Stage {
             },
             service: ScaledService {
                 request: Ok(Request {
-                    target: Target::Hpa("checkout".to_owned()),
+                    target: ScaleTarget::Hpa("checkout".to_owned()),
                     range,
                 }),
                 own: Arc::new(sized("home", replicas, None).export),

@@ -14,7 +14,7 @@ use tombolo_tunnel::{Direction, Transport, TransportChoice};
 use tombolo_wire::convert::LinkReport;
 
 use crate::links::{
-    Action, Dial, LinkSettings, Links, Offer, Target, TunnelId, TunnelInfo, TunnelStatus, Usage,
+    Action, Dial, LinkSettings, Links, Offer, PeerCluster, TunnelId, TunnelInfo, TunnelStatus, Usage,
 };
 
 pub(super) const GATEWAY: &str = "127.13.0.2:7443";
@@ -27,11 +27,11 @@ pub(super) fn address(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
-pub(super) fn targets(gateways: &[&str], cadence: Cadence) -> BTreeMap<ClusterId, Target> {
-    let target = Target {
+pub(super) fn targets(gateways: &[&str], cadence: Cadence) -> BTreeMap<ClusterId, PeerCluster> {
+    let target = PeerCluster {
         addresses: gateways.iter().map(|text| address(text)).collect(),
         cadence,
-        ..Target::default()
+        ..PeerCluster::default()
     };
     [(cluster("kind"), target)].into()
 }

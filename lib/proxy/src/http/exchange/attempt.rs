@@ -24,7 +24,7 @@ use crate::codec::message::{Length, RequestHead, ResponseHead};
 use crate::codec::{Version, translate};
 use crate::http::downstream::{PinnedConnection, Session};
 use crate::http::replay::Replay;
-use crate::http::target::{Target, limit};
+use crate::http::target::{HttpTarget, limit};
 use crate::telemetry::Record;
 use crate::upstream::Placement;
 use crate::upstream::connection::{Connection, SendError};
@@ -33,7 +33,7 @@ use crate::upstream::endpoints::Endpoint;
 /// One try.
 pub(super) struct Try<'t> {
     session: &'t Session,
-    target: &'t Target,
+    target: &'t HttpTarget,
     /// When the time of this try is over.
     until: Option<Instant>,
     /// When the time of the whole request is over.
@@ -57,7 +57,7 @@ enum Transfer {
 }
 
 impl<'t> Try<'t> {
-    pub(super) fn begin(session: &'t Session, target: &'t Target, deadline: Option<Instant>) -> Self {
+    pub(super) fn begin(session: &'t Session, target: &'t HttpTarget, deadline: Option<Instant>) -> Self {
         let each_try = limit(target.timeouts().each_try);
         Self {
             session,

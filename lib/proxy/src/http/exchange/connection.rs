@@ -15,7 +15,7 @@ use super::retries::Tries;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::http::downstream::{Role, Session};
-use crate::http::target::{Target, limit};
+use crate::http::target::{HttpTarget, limit};
 use crate::upstream::endpoints::{Choice, Endpoint, Endpoints};
 use crate::upstream::pool::{Demand, IDLE_MAX, Pool};
 use crate::upstream::port::Port;
@@ -23,7 +23,7 @@ use crate::upstream::port::Port;
 /// A connection for the present one of `tries`. Its endpoint is added to them.
 pub(super) async fn find(
     session: &Session,
-    target: &Target,
+    target: &HttpTarget,
     head: &RequestHead,
     tries: &mut Tries,
 ) -> Result<Lease, Failure> {
@@ -120,7 +120,7 @@ pub(super) async fn find(
 }
 
 /// The port for a later try, if that has a choice of clusters. One of them may have been lost since the request began.
-fn current_port(session: &Session, target: &Target, purpose: Purpose) -> Option<Arc<Port>> {
+fn current_port(session: &Session, target: &HttpTarget, purpose: Purpose) -> Option<Arc<Port>> {
     if purpose == Purpose::First || target.port.all.failover().is_none() {
         return None;
     }
@@ -151,7 +151,7 @@ fn connected_unready<'e>(
     }
 }
 
-fn demand<'d>(session: &'d Session, target: &Target, head: &RequestHead, purpose: Purpose) -> Demand<'d> {
+fn demand<'d>(session: &'d Session, target: &HttpTarget, head: &RequestHead, purpose: Purpose) -> Demand<'d> {
     // The other waiting connections of a pod that has restarted are dead too.
     let idle = (purpose == Purpose::Repeat).then_some(Duration::ZERO);
 

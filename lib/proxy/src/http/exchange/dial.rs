@@ -15,7 +15,7 @@ use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::h2::growth::WindowGrowth;
 use crate::http::downstream::{Role, Session};
-use crate::http::target::{Target, limit};
+use crate::http::target::{HttpTarget, limit};
 use crate::telemetry::ErrorKind;
 use crate::upstream::connection::{Connection, Terms};
 use crate::upstream::counts::{ConnectionPermit, RequestPermit};
@@ -26,7 +26,7 @@ use crate::upstream::{BackendConnection, Route};
 /// A try for which no connection waits at its endpoint.
 pub(super) struct Dial<'d> {
     pub(super) session: &'d Session,
-    pub(super) target: &'d Target,
+    pub(super) target: &'d HttpTarget,
     pub(super) demand: Demand<'d>,
     pub(super) chosen: &'d Arc<Endpoint>,
     /// Those that can take its place.

@@ -13,7 +13,7 @@ use super::failure::Failure;
 use crate::codec::message::Frame;
 use crate::failover::PortFailover;
 use crate::http::downstream::Session;
-use crate::http::target::Target;
+use crate::http::target::HttpTarget;
 use crate::upstream::endpoints::{Endpoint, Endpoints};
 
 /// Counts a request to the load of an endpoint until it is dropped.
@@ -21,7 +21,7 @@ use crate::upstream::endpoints::{Endpoint, Endpoints};
 /// The endpoint is judged by the head of the response. Its cluster is judged when the call is served, which can need the body.
 pub(super) struct Feedback<'f> {
     session: &'f Session,
-    target: &'f Target,
+    target: &'f HttpTarget,
     endpoint: &'f Endpoint,
     /// When the try began. None once the endpoint is judged.
     began: Option<Instant>,
@@ -33,7 +33,7 @@ pub(super) struct Feedback<'f> {
 }
 
 impl<'f> Feedback<'f> {
-    pub(super) fn begin(session: &'f Session, target: &'f Target, endpoint: &'f Endpoint) -> Self {
+    pub(super) fn begin(session: &'f Session, target: &'f HttpTarget, endpoint: &'f Endpoint) -> Self {
         let now = session.upstream.process.now();
         endpoint.load.begin();
         if endpoint.attempt.cluster().is_some() {

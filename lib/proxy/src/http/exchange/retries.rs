@@ -11,7 +11,7 @@ use tombolo_traffic::retry::{self, Facts, RetryReason, TryEnd};
 use super::failure::{Event, Failure};
 use crate::http::downstream::Session;
 use crate::http::replay::ReadCount;
-use crate::http::target::Target;
+use crate::http::target::HttpTarget;
 use crate::upstream::counts::RequestPermit;
 use crate::upstream::endpoints::Endpoint;
 
@@ -34,7 +34,7 @@ pub(super) struct Tries {
 
 pub(super) struct Retries<'r> {
     pub(super) session: &'r Session,
-    pub(super) target: &'r Target,
+    pub(super) target: &'r HttpTarget,
     pub(super) running: &'r RequestPermit<'r>,
     pub(super) read: &'r ReadCount,
     pub(super) is_idempotent: bool,

@@ -14,15 +14,15 @@ use crate::schema::{Field, HasShape, Shape, declare_fields};
 
 pub(super) const SELECTOR: Shape = Selector::SHAPE;
 
-pub(super) const TARGET: &[Field] = Target::FIELDS;
+pub(super) const TARGET: &[Field] = TargetRef::FIELDS;
 
 /// `selector`, `targetRefs` and the older `targetRef`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Selection {
     selector: Selector,
-    target_refs: Vec<Target>,
-    target_ref: Option<Target>,
+    target_refs: Vec<TargetRef>,
+    target_ref: Option<TargetRef>,
 }
 
 declare_fields! {
@@ -34,7 +34,7 @@ declare_fields! {
 
     #[derive(Clone, Default)]
     #[serde(default)]
-    struct Target {
+    struct TargetRef {
         group: String,
         kind: String = Shape::Name,
         name: String = Shape::Name,
@@ -56,7 +56,7 @@ impl Selection {
     /// The workloads that an object in `namespace` means.
     pub(super) fn covers(&self, namespace: &Namespace, findings: &mut Findings) -> Vec<Covers> {
         let labels = &self.selector.match_labels;
-        let targets: Vec<&Target> = self.target_refs.iter().chain(&self.target_ref).collect();
+        let targets: Vec<&TargetRef> = self.target_refs.iter().chain(&self.target_ref).collect();
         match (labels.is_empty(), targets.is_empty()) {
             (true, true) => vec![everything(namespace)],
             (false, true) => {
@@ -75,7 +75,7 @@ impl Selection {
     }
 }
 
-impl Target {
+impl TargetRef {
     /// None if the target is not protected by sidecars.
     fn covers(&self, namespace: &Namespace, findings: &mut Findings) -> Option<Covers> {
         const PATH: &str = "spec.targetRefs";

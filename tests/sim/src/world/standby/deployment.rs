@@ -5,7 +5,7 @@ use std::fmt;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tombolo_clusterset::operations::scaling::{
-    Autoscaler, Floor, Losses, Memory, Range, Request, Situation, Target, Workload, Write,
+    Autoscaler, Floor, Losses, Memory, Range, Request, ScaleTarget, Situation, Workload, Write,
 };
 use tombolo_clusterset::{Endpoint, Readiness};
 use tombolo_discovery::manifest::Manifests;
@@ -58,7 +58,7 @@ impl Deployment {
         }
         for export in manifests.exports.values_mut() {
             export.scale = Some(Ok(Request {
-                target: Target::Deployment("cart".to_owned()),
+                target: ScaleTarget::Deployment("cart".to_owned()),
                 range,
             }));
         }

@@ -144,7 +144,7 @@ impl Run {
         let mut record = sized(name, one.ready, None);
         let service = ScaledService {
             request: Ok(Request {
-                target: Target::Deployment(name.to_owned()),
+                target: ScaleTarget::Deployment(name.to_owned()),
                 range: one.range,
             }),
             own: Arc::new(record.export.clone()),
