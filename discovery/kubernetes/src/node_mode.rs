@@ -119,16 +119,14 @@ impl NodeTable {
     }
 
     /// The direct read that has confirmed that `pod` leaves, unless the watches show something newer.
-    ///
-    /// For example, the pod has joined again since that read, and leaves a second time. Its node agent would ignore the old read.
     #[must_use]
     pub fn current_confirmation(&self, pod: &NodePod) -> Option<Versions> {
         let read = *self.confirmed.get(&pod.uid)?;
         let namespaces = self.namespaces.as_ref()?;
         let own = namespaces.get(&pod.namespace)?;
-        let newest = own.version.max(self.of_agents(namespaces).version);
 
-        (read.namespaces >= newest && read.pods >= pod.version).then_some(read)
+        pod.is_confirmed_by(read, own, &self.of_agents(namespaces))
+            .then_some(read)
     }
 
     fn of_agents(&self, namespaces: &Namespaces) -> NamespaceState {

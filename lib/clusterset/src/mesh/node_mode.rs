@@ -139,6 +139,21 @@ impl NodePod {
         self.has_init_container || self.status.is_some()
     }
 
+    /// Whether the direct read at `read` still confirms that it leaves. It does not if the watches show something newer.
+    ///
+    /// For example, the pod has joined again since that read, and leaves a second time. Its node agent would ignore the old read.
+    #[must_use]
+    pub fn is_confirmed_by(&self, read: Versions, own: &NamespaceState, agents: &NamespaceState) -> bool {
+        read.includes(self.watched_at(own, agents))
+    }
+
+    fn watched_at(&self, own: &NamespaceState, agents: &NamespaceState) -> Versions {
+        Versions {
+            namespaces: own.version.max(agents.version),
+            pods: self.version,
+        }
+    }
+
     /// The pod as its node agent gets it, without a ticket. `confirmed_at` is a direct read in which it asked for no proxy.
     /// None: the list must lack it, so that it stays as it is.
     #[must_use]
@@ -150,10 +165,7 @@ impl NodePod {
     ) -> Option<Self> {
         self.is_requested = self.asks_for_proxy(own, agents);
         self.decided_at = match self.is_requested {
-            true => Some(Versions {
-                namespaces: own.version.max(agents.version),
-                pods: self.version,
-            }),
+            true => Some(self.watched_at(own, agents)),
             false if self.expects_proxy() => Some(confirmed_at?),
             false => confirmed_at,
         };

@@ -49,6 +49,14 @@ struct Run {
     asked_at: usize,
 }
 
+/// What a direct read of `revision` returns.
+fn versions(revision: usize) -> Versions {
+    Versions {
+        namespaces: revision as u64,
+        pods: revision as u64,
+    }
+}
+
 impl Revision {
     fn asks(self) -> bool {
         !matches!(self.of_pod.or(self.of_namespace), None | Some(DISABLED))
@@ -163,8 +171,10 @@ impl Run {
             ..replica
         };
 
-        let watched = replica.namespaces.max(replica.pods);
-        let current = replica.confirmed_at.filter(|at| *at >= watched);
+        let (pod, namespace) = self.view(replica);
+        let is_current =
+            |at: &usize| pod.is_confirmed_by(versions(*at), &namespace, &NamespaceState::default());
+        let current = replica.confirmed_at.filter(is_current);
 
         self.replicas[number].confirmed_at = match asks(replica) {
             true => None,
@@ -181,10 +191,7 @@ impl Run {
             return Some((pod, revision));
         }
 
-        let confirmed_at = replica.confirmed_at.map(|at| Versions {
-            namespaces: at as u64,
-            pods: at as u64,
-        });
+        let confirmed_at = replica.confirmed_at.map(versions);
         Some((
             pod.listed(&namespace, &NamespaceState::default(), confirmed_at)?,
             revision,
