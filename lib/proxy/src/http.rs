@@ -1,7 +1,7 @@
 //! HTTP requests. Each one is balanced and tried on its own. A direction decides where it goes.
 //!
 //! ```text
-//! server ─▶ Handler of the direction ─▶ Target ─▶ exchange ─▶ attempt: get a connection, send, pass the response on ─▶ again?
+//! server ─▶ Handler of the direction ─▶ HttpTarget ─▶ exchange ─▶ attempt: get a connection, send, pass the response on ─▶ again?
 //! ```
 
 pub(crate) mod answer;
