@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_each_story() {
-        let text = include_str!("../../../docs/internals/chaos.md");
+        let text = include_str!("../README.md");
         let (scenarios, _) = text.split_once("## The network").unwrap();
         let rows: Vec<&str> = scenarios.lines().filter(|line| line.starts_with("| `")).collect();
         assert_eq!(rows.len(), ALL.len());

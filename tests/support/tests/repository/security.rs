@@ -5,7 +5,7 @@ use std::fs;
 
 use tombolo_test_support::repository;
 
-const TESTS_PAGE: &str = "docs/internals/security-tests.md";
+const TESTS_PAGE: &str = "tests/security.md";
 
 /// The pages of limits, each with the last heading of its tables. The first page names its constants in comments.
 const LIMITS_PAGES: [(&str, &str); 2] = [
