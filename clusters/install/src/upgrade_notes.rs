@@ -352,6 +352,18 @@ const NOTES: &[Note] = &[
         change: "callers no longer guess the room of a standby, so a standby of an earlier release gets all their calls in a failover",
         remedy: "upgrade the standby clusters first",
     },
+    Note {
+        since: Release::new(0, 7, 0),
+        needs_mesh: true,
+        change: "a Gateway with `routability: Cluster` gets no load balancer, and one with an unknown `routability` is not served",
+        remedy: "to keep its load balancer, remove that field",
+    },
+    Note {
+        since: Release::new(0, 7, 0),
+        needs_mesh: true,
+        change: "in node mode, a node agent that starts outside a rollout preempts an application if its node is full",
+        remedy: "to let it wait for room instead, set your own `priorityClassName`",
+    },
 ];
 
 /// A warning for each change since the release `from` that moves traffic. `has_mesh`: the installation has the service mesh.
