@@ -71,6 +71,7 @@ check-python: $(ORACLE_PYTHON)
 	$(RUFF) format --no-cache --check
 	$(RUFF) check --no-cache
 	cd tests/conformance/istio && $(ORACLE_ENV)/bin/mypy
+	$(ORACLE_ENV)/bin/mypy --strict --cache-dir /dev/null docs/site/build.py
 
 # `go vet` compiles all dependencies. Those of these modules take minutes each, so `make vet-large` has them.
 LARGE_GO_MODULES := tests/bench/coredns/ tests/conformance/gateway-api/ tests/conformance/suite/ tests/e2e/servers/ \
@@ -142,6 +143,21 @@ bench: ## The program of `make dist` beside its peers; fails if a row is worse t
 .PHONY: profile
 profile: release ## The most expensive functions; LOAD=bulk; needs perf and root
 	$(BENCH) profile $(LOAD)
+
+MDBOOK_VERSION := 0.5.2
+MDBOOK_MERMAID_VERSION := 0.17.0
+MDBOOK := $(CACHE)/mdbook-$(MDBOOK_VERSION)/bin
+MDBOOK_MERMAID := $(CACHE)/mdbook-mermaid-$(MDBOOK_MERMAID_VERSION)/bin
+
+$(MDBOOK)/mdbook:
+	$(call conda,mdbook,$(MDBOOK_VERSION))
+
+$(MDBOOK_MERMAID)/mdbook-mermaid:
+	$(call conda,mdbook-mermaid,$(MDBOOK_MERMAID_VERSION))
+
+.PHONY: manual
+manual: $(MDBOOK)/mdbook $(MDBOOK_MERMAID)/mdbook-mermaid ## The manual as a site with search, in target/manual/site; needs micromamba
+	PATH=$(MDBOOK):$(MDBOOK_MERMAID):$$PATH python3 docs/site/build.py $(TARGET)/manual
 
 .PHONY: screenshot
 screenshot: build browser ## The README's picture of the dashboard

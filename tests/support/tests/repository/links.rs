@@ -46,13 +46,16 @@ fn anchors(page: &str) -> BTreeSet<String> {
 fn every_link_has_a_target() {
     let root = repository();
     let mut all = [pages(&root.join("docs")), pages(&root.join("clusters"))].concat();
-    all.extend([
-        "README.md",
-        "ARCHITECTURE.md",
-        "CONTRIBUTING.md",
-        "tests/chaos/README.md",
-        "tests/security.md",
-    ].map(|name| root.join(name)));
+    all.extend(
+        [
+            "README.md",
+            "ARCHITECTURE.md",
+            "CONTRIBUTING.md",
+            "tests/chaos/README.md",
+            "tests/security.md",
+        ]
+        .map(|name| root.join(name)),
+    );
     let read = |path: &Path| fs::read_to_string(path).expect("the page is readable");
     let mut broken = Vec::new();
     for page in all {
