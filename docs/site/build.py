@@ -45,28 +45,24 @@ def entry(page: Path, depth: int) -> str:
 
 def summary(files: list[Path]) -> str:
     """The sidebar. Each page appears at its last link in the contents. The pages of an index appear below it."""
-    places: dict[Path, tuple[str, str]] = {}
-    part, group = "Start", ""
+    parts: dict[Path, str] = {}
+    part = "Start"
     for line in read(CONTENTS).splitlines():
-        if line.startswith("## "):
-            part, group = line.removeprefix("## "), ""
-        if named := re.match(r"- \*\*(.+):\*\*", line):
-            group = named[1]
+        if heading := re.match(r"## (.+)|- \*\*(.+):\*\*", line):
+            part = heading[1] or heading[2]
         for page in linked(CONTENTS, line):
-            places.pop(page, None)
-            places[page] = part, group
+            parts.pop(page, None)
+            parts[page] = part
 
-    others = [file for file in files if file.suffix == ".md" and file not in (HOME, CONTENTS, *places)]
+    others = [file for file in files if file.suffix == ".md" and file not in (HOME, CONTENTS, *parts)]
     lines = [f"[Tombolo]({HOME})", f"[The manual]({CONTENTS})"]
-    last = "", ""
-    for page, (part, group) in places.items():
-        if part != last[0]:
+    last = ""
+    for page, part in parts.items():
+        if part != last:
             lines += ["", f"# {part}", ""]
-        if group and (part, group) != last:
-            lines.append(f"- [{group}]()")
-        last = part, group
+        last = part
 
-        lines.append(entry(page, int(bool(group))))
+        lines.append(entry(page, 0))
         if page.name == "README.md":
             below = [other for other in others if other.parent == page.parent]
             lines += [entry(other, 1) for other in below]
