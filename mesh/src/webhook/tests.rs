@@ -61,9 +61,13 @@ impl Stage {
     }
 
     async fn connect(&self) -> io::Result<TlsStream<TcpStream>> {
-        let config = ClientConfig::builder()
-            .with_root_certificates(self.trusted.clone())
-            .with_no_client_auth();
+        let config = ClientConfig::builder_with_provider(
+            tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().into(),
+        )
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(self.trusted.clone())
+        .with_no_client_auth();
         let stream = TcpStream::connect(self.address).await?;
         let name = ServerName::try_from(NAME).unwrap();
         TlsConnector::from(Arc::new(config)).connect(name, stream).await

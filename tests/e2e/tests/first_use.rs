@@ -40,11 +40,11 @@ fn a_new_clusterset_works() {
 fn the_demo_works_while_other_programs_have_its_ports() {
     let _others =
         [8080, 8081, 8082].map(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).expect("it is free"));
-    let folder = tempfile::tempdir().expect("a folder");
-    let log = folder.path().join("up.log");
+    let folder = Clusterset::prepared();
+    let log = folder.path("up.log");
 
     let mut up = isolated(binary());
-    up.arg("up").current_dir(folder.path());
+    up.arg("up").current_dir(folder.path(""));
     let _up = Running::start(up.stdout(File::create(&log).expect("a file")));
     let (printed, _) = within(4 * HANG_LIMIT, "up is ready", || {
         let printed = fs::read_to_string(&log).expect("it is readable");

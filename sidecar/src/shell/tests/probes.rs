@@ -202,9 +202,12 @@ async fn start_closed(application: SocketAddr, mode: Mode) -> Site {
 async fn https_server() -> SocketAddr {
     let own = rcgen::generate_simple_self_signed(["other".to_owned()]).unwrap();
     let key = own.signing_key.serialize_der().try_into().unwrap();
-    let config = rustls::ServerConfig::builder()
-        .with_no_client_auth()
-        .with_single_cert(vec![own.cert.der().clone()], key);
+    let config =
+        rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![own.cert.der().clone()], key);
     let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
