@@ -114,6 +114,14 @@ parts: ## List the groups and parts of `make nightly`
 	@echo
 	@$(call list,tests/nightly.mk,22)
 
+.PHONY: kind
+kind: ## Two joined Kind clusters with the sample application; needs Docker, kind and kubectl
+	@clusters/kind/clusterset up
+
+.PHONY: kind-down
+kind-down: ## Remove them
+	@clusters/kind/clusterset down
+
 # The binaries as users run them.
 .PHONY: release
 release:
