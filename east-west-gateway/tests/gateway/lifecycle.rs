@@ -49,6 +49,13 @@ async fn a_drain_lets_flows_end_and_resets_the_rest_at_its_deadline() {
 
     let mesh_knows = async |state| (aks.current_links.current().get("kind")?.state == state).then_some(());
     eventually("mesh knows the link", async || mesh_knows(LinkState::Up).await).await;
+    let relies_on_link = async || {
+        let answer = aks.http("/traffic").await.unwrap();
+        let traffic: serde_json::Value =
+            serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+        !traffic["links"]["kind"].is_null()
+    };
+    assert!(relies_on_link().await);
 
     let began = Instant::now();
     aks.shutdown.begin(began);
@@ -62,8 +69,7 @@ async fn a_drain_lets_flows_end_and_resets_the_rest_at_its_deadline() {
         "the other roles keep the last one"
     );
     eventually("the gateway itself relies on no link any more", async || {
-        let traffic: serde_json::Value = serde_json::from_str(&aks.http("/traffic").await?).unwrap();
-        traffic["links"]["kind"].is_null().then_some(())
+        (!relies_on_link().await).then_some(())
     })
     .await;
     eventually("no new connection is accepted", async || {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,8 +20,8 @@ use crate::world::{Service, Site, TIMEOUT, World, eventually, id, only};
 
 const BOTH: [(&str, bool); 2] = [("aks", false), ("kind", false)];
 
-/// More calls than any change of clusters needs.
-const CALLS_MAX: usize = 5_000;
+/// Longer than any change of clusters needs. The probes of a dead cluster pause for up to a minute.
+const CHANGE_MAX: Duration = Duration::from_secs(120);
 
 /// `shop/web` has one pod in `aks`, and three in `kind`. Clients are in `aks`.
 struct Clusters {
@@ -66,9 +67,10 @@ impl Clusters {
 
 /// Calls until `server` has answered 20 calls in a row with 200.
 async fn until_served_by(client: &mut Client, server: &str) {
+    let deadline = Instant::now() + CHANGE_MAX;
     let mut run = 0;
 
-    for _ in 0..CALLS_MAX {
+    while Instant::now() < deadline {
         let answer = client.call().await;
         run = if answer.server == server && answer.status == 200 {
             run + 1

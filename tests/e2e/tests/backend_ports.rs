@@ -98,7 +98,10 @@ fn check_and_the_proxies_name_a_wrong_port() {
         "VirtualService/shop/connections: the Service shop/internal has no port 9997 (it has 8083)",
         "TCPRoute/shop/flows: the Service shop/internal has no port 9996 (it has 8083)",
     ] {
-        assert!(printed.contains(finding), "{finding}: {printed}");
+        assert!(
+            printed.contains(&clusterset.relocate(finding)),
+            "{finding}: {printed}"
+        );
     }
 }
 

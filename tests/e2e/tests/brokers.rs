@@ -93,7 +93,7 @@ fn nothing_is_lost_when_brokers_are_killed() {
                 answer
                     .addresses()
                     .first()
-                    .is_some_and(|ip| http_get(SocketAddr::new(*ip, 8080)).is_ok())
+                    .is_some_and(|ip| http_get(SocketAddr::new(*ip, clusterset.port(8080))).is_ok())
             }) && observed_without_brokers(&clusterset)
         },
     );
@@ -163,7 +163,10 @@ fn remote_traffic(clusterset: &Clusterset) {
         "traffic to another cluster",
         || {
             let answer = lookup(clusterset.dns(AKS), "invoices.shop.svc.clusterset.local", "A");
-            let address = answer.addresses().first().map(|ip| SocketAddr::new(*ip, 8081));
+            let address = answer
+                .addresses()
+                .first()
+                .map(|ip| SocketAddr::new(*ip, clusterset.port(8081)));
             address.is_some_and(|address| http_get(address).is_ok_and(|body| body.contains(EKS)))
         },
     );

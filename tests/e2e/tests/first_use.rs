@@ -118,13 +118,16 @@ fn up_prints_one_screen(clusterset: &Clusterset) {
 /// `up` waits until the agents have all exports. DNS servers and gateways get them a moment later.
 fn await_listeners(clusterset: &Clusterset) {
     let mut names = vec![
-        (CHECKOUT.to_owned(), 8080),
-        ("invoices.shop.svc.clusterset.local".to_owned(), 8081),
+        (CHECKOUT.to_owned(), clusterset.port(8080)),
+        (
+            "invoices.shop.svc.clusterset.local".to_owned(),
+            clusterset.port(8081),
+        ),
     ];
     names.extend([AKS, GKE].map(|exporter| {
         (
             format!("ledger-1.{exporter}.ledger.shop.svc.clusterset.local"),
-            8082,
+            clusterset.port(8082),
         )
     }));
 
@@ -161,7 +164,7 @@ fn names_resolve_in_every_cluster(clusterset: &Clusterset) {
         let srv = lookup(server, CHECKOUT, "SRV");
         assert_eq!(
             srv.records,
-            [format!("0 100 8080 {CHECKOUT}.")],
+            [format!("0 100 {} {CHECKOUT}.", clusterset.port(8080))],
             "{cluster}: one record, port and own name"
         );
         let named = lookup(server, &format!("_http._tcp.{CHECKOUT}"), "SRV");
@@ -198,7 +201,7 @@ fn headless_names_resolve_to_each_pod(clusterset: &Clusterset) {
                     panic!("{name} in {cluster}: {answer:?}")
                 };
                 assert!(all.contains(&address), "{name} is one of all");
-                let body = http_get(SocketAddr::new(address, 8082))
+                let body = http_get(SocketAddr::new(address, clusterset.port(8082)))
                     .unwrap_or_else(|error| panic!("{name} from {cluster}: {error}"));
                 assert!(
                     body.starts_with(&format!("ledger from {exporter} at ")),
@@ -234,7 +237,10 @@ fn other_names_do_not_resolve(clusterset: &Clusterset) {
 
 fn traffic_stays_local(clusterset: &Clusterset) {
     for cluster in [AKS, EKS, GKE] {
-        let address = SocketAddr::new(clusterset_ip(clusterset, cluster, CHECKOUT), 8080);
+        let address = SocketAddr::new(
+            clusterset_ip(clusterset, cluster, CHECKOUT),
+            clusterset.port(8080),
+        );
         for _ in 0..20 {
             let body = http_get(address).unwrap_or_else(|error| panic!("checkout in {cluster}: {error}"));
             assert!(
@@ -248,7 +254,7 @@ fn traffic_stays_local(clusterset: &Clusterset) {
 fn remote_backends_are_reached(clusterset: &Clusterset) {
     for cluster in [AKS, GKE] {
         let invoices = clusterset_ip(clusterset, cluster, "invoices.shop.svc.clusterset.local");
-        let body = http_get(SocketAddr::new(invoices, 8081))
+        let body = http_get(SocketAddr::new(invoices, clusterset.port(8081)))
             .unwrap_or_else(|error| panic!("invoices from {cluster}: {error}"));
         assert!(body.contains(&format!("invoices from {EKS} ")), "{body}");
     }

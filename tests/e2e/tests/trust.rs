@@ -15,7 +15,10 @@ const RENEWAL: Duration = Duration::from_secs(60);
 /// Whether aks can call `invoices` in eks through a tunnel.
 fn tunnel_works(clusterset: &Clusterset) -> bool {
     let answer = lookup(clusterset.dns(AKS), "invoices.shop.svc.clusterset.local", "A");
-    let address = answer.addresses().first().map(|ip| SocketAddr::new(*ip, 8081));
+    let address = answer
+        .addresses()
+        .first()
+        .map(|ip| SocketAddr::new(*ip, clusterset.port(8081)));
     address.is_some_and(|address| http_get(address).is_ok_and(|body| body.contains(EKS)))
 }
 

@@ -1,9 +1,10 @@
 //! Loopback addresses for a clusterset that runs beside the demo and other tests.
 //!
 //! The demo has the *block* from 127.10.0.0 to 127.13.255.255. Tests take one of the blocks from 127.128.0.0 on. For example, the
-//! demo's 127.11.0.2 is 127.129.0.2 in the first of them.
+//! demo's 127.11.0.2 is 127.129.0.2 in the first of them. A port of the demo moves too if another program has it on all addresses.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};
 
@@ -11,6 +12,9 @@ use std::sync::{Condvar, Mutex};
 const DEMO: u8 = 10;
 /// The brokers and three clusters each have their own second byte.
 const WIDTH: u8 = 4;
+
+const DEMO_PORTS: RangeInclusive<u16> = 8080..=8083;
+const PORTS_MOVE_BY: u16 = 20_000;
 
 /// A test has a block while it listens at this port of the first broker's address.
 const CLAIM_PORT: u16 = 7399;
@@ -28,12 +32,14 @@ static RELEASED: Condvar = Condvar::new();
 pub(crate) struct Block {
     first: u8,
     claim: Option<TcpListener>,
+    taken_ports: Vec<u16>,
 }
 
 impl Block {
     pub(crate) const OF_DEMO: Self = Self {
         first: DEMO,
         claim: None,
+        taken_ports: Vec::new(),
     };
 
     /// Takes a block that no process of this machine uses. It waits until there are two processors for each clusterset, or no other
@@ -55,6 +61,9 @@ impl Block {
             is_free.then(|| Self {
                 first,
                 claim: Some(listener),
+                taken_ports: DEMO_PORTS
+                    .filter(|port| TcpListener::bind(address(*port)).is_err())
+                    .collect(),
             })
         };
 
@@ -76,9 +85,29 @@ impl Block {
     pub(crate) fn relocate(&self, text: &str) -> String {
         let prefix = |byte: u8| format!("127.{byte}.");
 
-        (0..WIDTH).fold(text.to_owned(), |text, offset| {
+        let text = (0..WIDTH).fold(text.to_owned(), |text, offset| {
             text.replace(&prefix(DEMO + offset), &prefix(self.first + offset))
-        })
+        });
+
+        let is_no_digit = |letter: char| !letter.is_ascii_digit();
+        let with_port = |piece: &str| {
+            let number = piece.trim_end_matches(is_no_digit);
+            let moved = self.taken_ports.iter().find(|port| number == port.to_string());
+            moved.map_or_else(
+                || piece.to_owned(),
+                |port| piece.replace(number, &self.port(*port).to_string()),
+            )
+        };
+        text.split_inclusive(is_no_digit).map(with_port).collect()
+    }
+
+    /// What the port `of_demo` is in this block.
+    pub(crate) fn port(&self, of_demo: u16) -> u16 {
+        if self.taken_ports.contains(&of_demo) {
+            of_demo + PORTS_MOVE_BY
+        } else {
+            of_demo
+        }
     }
 }
 

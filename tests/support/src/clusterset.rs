@@ -114,6 +114,12 @@ impl Clusterset {
         self.relocate(of_demo).parse().expect("an address")
     }
 
+    /// What the port `of_demo` is in this clusterset.
+    #[must_use]
+    pub fn port(&self, of_demo: u16) -> u16 {
+        self.addresses.port(of_demo)
+    }
+
     /// Writes a file of manifests, in which the demo's addresses are relocated. The agent never sees half of it.
     ///
     /// # Panics

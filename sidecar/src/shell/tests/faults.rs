@@ -16,7 +16,7 @@ use tombolo_clusterset::model::snapshot::Import;
 use tombolo_daemon::seam::net::{FaultyNetwork, Stream};
 
 use super::log;
-use super::site::{Remote, Site, World, backend, in_time, reached, retry};
+use super::site::{PORT, Remote, Site, World, backend, in_time, reached, retry};
 use crate::config::Mode;
 use tombolo_test_support::fixtures::{self, service_port};
 
@@ -24,7 +24,7 @@ const IN_GKE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)
 
 /// A sidecar whose own cluster has only silent endpoints of `shop/checkout`. Another cluster has one that works.
 async fn with_silent_endpoints(world: &World) -> (Site, Remote) {
-    let silent: Vec<SocketAddr> = (1..=8).map(|last| ([10, 0, 1, last], 8080).into()).collect();
+    let silent: Vec<SocketAddr> = (1..=8).map(|last| ([10, 0, 1, last], PORT).into()).collect();
     let known = silent.clone();
     let network = FaultyNetwork::dialling(move |peer| {
         known
@@ -107,7 +107,7 @@ async fn check_that_a_connection_waits_for_ready_endpoints(mut site: Site) {
 #[tokio::test]
 async fn running_out_of_local_sockets_does_not_eject_endpoints() {
     const EMFILE: i32 = 24;
-    let unreachable = SocketAddr::from(([10, 0, 1, 9], 8080));
+    let unreachable = SocketAddr::from(([10, 0, 1, 9], PORT));
     let tries = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&tries);
     let network = FaultyNetwork::dialling(move |peer| {

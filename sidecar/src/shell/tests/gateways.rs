@@ -16,7 +16,7 @@ use tombolo_tunnel::{
     Endpoint, EndpointConfig, FlowHeader, LocalIdentity, NoFlows, OpenError, Refusal, Tunnel,
 };
 
-use super::site::{Remote, Site, World, in_time, name_of, reached};
+use super::site::{PORT, Remote, Site, World, in_time, name_of, reached};
 use tombolo_test_support::fixtures::{cluster, key};
 
 #[tokio::test]
@@ -88,7 +88,7 @@ impl Caller {
     fn header(&self) -> FlowHeader {
         FlowHeader {
             service: key("shop/checkout"),
-            port: 8080,
+            port: PORT,
             protocol: Protocol::Tcp,
             endpoint: None,
             hostname: None,

@@ -69,7 +69,7 @@ async fn a_remote_cluster_is_reached_through_a_tunnel() {
     };
     assert_eq!(
         (header.service, header.port, header.endpoint),
-        (key("shop/checkout"), 8080, None)
+        (key("shop/checkout"), PORT, None)
     );
     assert!(
         header
@@ -368,7 +368,7 @@ async fn a_headless_endpoint_is_reached_at_its_stand_in_address() {
     let mut site = Site::start(&world);
     let mut gke = Remote::start(&world, "gke", None).await;
     site.member("gke", &[gke.address]);
-    let remote = "10.0.0.7:8080".parse().unwrap();
+    let remote = SocketAddr::from(([10, 0, 0, 7], PORT));
     site.import("shop/db", 9, Protocol::Tcp, &[("gke", &[remote])]);
     let stand_in = site.vip(9).ip();
     let import = Arc::make_mut(site.snapshot.imports.get_mut(&key("shop/db")).unwrap());

@@ -18,7 +18,7 @@ use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_daemon::seam::clock::{Clock, HostClock};
 use tombolo_traffic::Kind;
 
-use super::site::{Remote, Site, World, backend, in_time, name_of};
+use super::site::{PORT, Remote, Site, World, backend, in_time, name_of};
 use crate::config::Mode;
 
 /// An HTTP server that answers with its name, the request line and some headers. Its first `failures` answers are 503.
@@ -108,11 +108,11 @@ async fn routes_choose_the_service_and_change_the_request() {
                 { "type": "RequestHeaderModifier", "requestHeaderModifier": { "set": [{ "name": "x-added", "value": "yes" }] } },
                 { "type": "URLRewrite", "urlRewrite": { "path": { "type": "ReplacePrefixMatch", "replacePrefixMatch": "/new" } } },
             ],
-            "backendRefs": [{ "name": "canary", "port": 8080 }],
+            "backendRefs": [{ "name": "canary", "port": PORT }],
         },
         { "matches": [{ "path": { "value": "/old" } }],
           "filters": [{ "type": "RequestRedirect", "requestRedirect": { "statusCode": 301, "path": { "type": "ReplaceFullPath", "replaceFullPath": "/x" } } }] },
-        { "matches": [{ "path": { "value": "/cart" } }], "backendRefs": [{ "name": "checkout", "port": 8080 }] },
+        { "matches": [{ "path": { "value": "/cart" } }], "backendRefs": [{ "name": "checkout", "port": PORT }] },
     ]);
     site.policy(Kind::HttpRoute, "a", route(rules));
     site.publish().await;
@@ -321,7 +321,7 @@ async fn a_route_for_a_named_port_of_an_import_reaches_a_service_that_is_not_exp
     site.snapshot.imports.remove(&key);
     site.snapshot.exports.remove(&key);
     site.snapshot.services.insert(key, local);
-    let mut spec = route(json!([{ "backendRefs": [{ "name": "primary", "port": 8080 }] }]));
+    let mut spec = route(json!([{ "backendRefs": [{ "name": "primary", "port": PORT }] }]));
     spec["parentRefs"][0]["sectionName"] = port.into();
     site.policy(Kind::HttpRoute, "a", spec);
     site.publish().await;

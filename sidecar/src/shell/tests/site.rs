@@ -128,7 +128,8 @@ pub(super) struct Site {
     pub(super) running: JoinHandle<Result<(), Error>>,
 }
 
-pub(super) const PORT: u16 = 8080;
+/// Other programs often have the usual ports on all addresses.
+pub(super) const PORT: u16 = 18_380;
 
 impl Site {
     pub(super) fn start(world: &World) -> Self {

@@ -11,7 +11,7 @@ use tombolo_daemon::seam::clock::{Clock, HostClock};
 use tombolo_traffic::Kind;
 
 use super::requests::{route, server};
-use super::site::{Remote, Site, World, in_time};
+use super::site::{PORT, Remote, Site, World, in_time};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -23,7 +23,7 @@ async fn used_connection() -> (Site, TcpStream) {
     let mut site = Site::start(&World::new());
     let (backend, _) = server("checkout", 0).await;
     site.import("shop/checkout", 1, Protocol::Tcp, &[("home", &[backend])]);
-    let rules = json!([{ "backendRefs": [{ "name": "checkout", "port": 8080 }] }]);
+    let rules = json!([{ "backendRefs": [{ "name": "checkout", "port": PORT }] }]);
     site.policy(Kind::HttpRoute, "a", route(rules));
     site.publish().await;
     let mut stream = in_time(TcpStream::connect(site.listener(1))).await.unwrap();
