@@ -1,8 +1,10 @@
 //! The arguments of the commands that look at traffic.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args as ClapArgs, Subcommand};
 use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_install::options::DEFAULT_NAMESPACE;
@@ -54,7 +56,8 @@ pub(crate) struct Dashboard {
     pub(crate) port: Option<u16>,
     /// Address to listen at. A container that publishes the port at 127.0.0.1 of its host needs 0.0.0.0
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
-    pub(crate) address: std::net::Ipv4Addr,
+    #[arg(value_parser = PossibleValuesParser::new(["127.0.0.1", "0.0.0.0"]).try_map(|text| text.parse::<Ipv4Addr>()))]
+    pub(crate) address: Ipv4Addr,
     /// Only print the address
     #[arg(long)]
     pub(crate) no_browser: bool,

@@ -4,7 +4,6 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, TcpListener};
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -15,7 +14,7 @@ use crate::layout::Layout;
 const LOCAL_CLUSTERS: &str = "clusters/local";
 
 /// The ports of the demo's services.
-const PORTS: RangeInclusive<u16> = 8080..=8083;
+const PORTS: [u16; 5] = [8080, 8081, 8082, 8083, 18081];
 
 macro_rules! files {
     ($($name:literal,)*) => {
@@ -83,7 +82,11 @@ pub(crate) fn replacements_of_ports() -> Vec<(u16, u16)> {
         ))
     };
 
-    PORTS.filter(|port| !is_free(port)).filter_map(replace).collect()
+    PORTS
+        .into_iter()
+        .filter(|port| !is_free(port))
+        .filter_map(replace)
+        .collect()
 }
 
 /// Copies the clusters in `from` to `to`, with other ports.
@@ -112,6 +115,13 @@ pub(crate) fn copy_with_ports(from: &Path, to: &Path, ports: &[(u16, u16)]) -> i
 }
 
 fn with_ports(text: &str, ports: &[(u16, u16)]) -> String {
+    // Without root, the edge serves the port 80 of a Gateway at 8080.
+    let of_gateway = ports
+        .iter()
+        .find(|(old, _)| *old == 8080)
+        .map_or(80, |(_, new)| *new);
+    let text = text.replace("port: 80\n", &format!("port: {of_gateway}\n"));
+
     let replace = |piece: &str| {
         let number = piece.trim_end_matches(|letter: char| !letter.is_ascii_digit());
         let new = ports.iter().find(|(old, _)| number.parse() == Ok(*old));
@@ -169,6 +179,10 @@ mod tests {
             "listen = \"127.12.1.3:28081\"\ntarget = \"127.12.1.3:18081\"\nports: [8080,28081] # ü 28081";
 
         assert_eq!(with_ports(text, &[(8081, 28081)]), expected);
+        assert_eq!(
+            with_ports("port: 80\n127.11.80.0", &[(8080, 28080)]),
+            "port: 28080\n127.11.80.0"
+        );
     }
 
     #[test]

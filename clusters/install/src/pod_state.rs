@@ -120,10 +120,27 @@ fn error_in(state: Option<&ContainerState>) -> Option<&str> {
     failed.message.as_deref()?.trim().lines().last()
 }
 
+/// Whether a container keeps failing. One that leaves no termination message, as CoreDNS does, is noticed too.
+fn crashes(pod: &Pod) -> bool {
+    let mut containers = pod
+        .status
+        .iter()
+        .flat_map(|status| status.container_statuses.iter().flatten());
+    containers.any(|container| {
+        let state = container.state.clone().unwrap_or_default();
+        let is_backing_off = state
+            .waiting
+            .is_some_and(|why| why.reason.as_deref() == Some("CrashLoopBackOff"));
+        is_backing_off
+            || (container.restart_count > 0 && state.terminated.is_some_and(|end| end.exit_code == 1))
+    })
+}
+
 /// Why `pod` will not work by itself. None if it works, or is still starting.
 pub(crate) fn failure(pod: &Pod) -> Option<String> {
     match pod_state(pod) {
         PodState::Waiting(why) if is_restarting(pod) => Some(why),
+        PodState::Waiting(_) if crashes(pod) => Some("a container keeps crashing".to_owned()),
         PodState::Stuck(why) | PodState::Failed(why) => Some(why),
         PodState::Waiting(_) | PodState::Ready | PodState::Succeeded(_) => None,
     }
@@ -196,5 +213,22 @@ mod tests {
             let pod: Pod = serde_json::from_value(json!({"metadata": {}, "status": status})).unwrap();
             assert_eq!(pod_state(&pod), expected, "{status}");
         }
+    }
+
+    #[test]
+    fn a_crash_without_a_message_is_a_failure() {
+        let fails = |state| {
+            let container = json!({"name": "coredns", "image": "", "imageID": "", "ready": false, "restartCount": 1, "state": state});
+            let pod = json!({"status": {"phase": "Running", "containerStatuses": [container]}});
+            failure(&serde_json::from_value(pod).unwrap()).is_some()
+        };
+
+        assert!(fails(json!({"waiting": {"reason": "CrashLoopBackOff"}})));
+        assert!(fails(json!({"terminated": {"exitCode": 1}})));
+        assert!(
+            !fails(json!({"terminated": {"exitCode": 255}})),
+            "its node has restarted"
+        );
+        assert!(!fails(json!({"running": {}})));
     }
 }

@@ -237,8 +237,8 @@ pub struct PlanInput<'a> {
     pub silent_pods: &'a BTreeSet<String>,
     /// Gateway pods that can still serve their open connections.
     pub living_pods: &'a BTreeSet<String>,
-    /// Gateway pods that are terminating.
-    pub stopping_pods: &'a BTreeSet<String>,
+    /// Whether the pod of this process is gone from the API server.
+    pub is_own_pod_deleted: bool,
     /// Wall clock time.
     pub now: jiff::Timestamp,
 }

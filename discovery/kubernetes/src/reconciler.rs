@@ -115,7 +115,7 @@ pub struct Reconciler {
     port_tracker: PortTracker,
     pod_tracker: PodTracker,
     living_pods: BTreeSet<String>,
-    stopping_pods: BTreeSet<String>,
+    own_life: PodLife,
     port_guard: PortGuard,
     port_guard_due: Instant,
     /// Gateway ports; None unless this replica leads.
@@ -151,6 +151,15 @@ pub struct Reconciler {
     delays: Vec<Duration>,
 }
 
+/// How far the pod of this process is from its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PodLife {
+    Running,
+    Terminating,
+    /// It was deleted by force, and this process is about to be killed.
+    Deleted,
+}
+
 /// Updates that the agent has not received yet.
 #[derive(Debug, Default)]
 struct Outbox {
@@ -180,7 +189,7 @@ impl Reconciler {
             port_tracker: PortTracker::default(),
             pod_tracker: PodTracker::default(),
             living_pods: BTreeSet::new(),
-            stopping_pods: BTreeSet::new(),
+            own_life: PodLife::Running,
             port_guard: PortGuard::default(),
             port_guard_due: now + PORT_GUARD_REFRESH,
             allocator: None,
@@ -230,7 +239,7 @@ impl Reconciler {
     /// Whether this pod is terminating, and another one is ready to lead. A gateway can drain for minutes.
     #[must_use]
     pub fn has_successor(&self) -> bool {
-        self.stopping_pods.contains(&self.pod.name) && self.cache.ready_pods().next().is_some()
+        self.own_life != PodLife::Running && self.cache.ready_pods().next().is_some()
     }
 
     /// Number of waiting work items and of items in progress.
@@ -342,15 +351,19 @@ impl Reconciler {
         };
         let pod = self.cache.own_pod(&self.config.pod);
         let living = self.cache.living_pods();
-        let stopping = self.cache.stopping_pods();
+        let own_life = match self.cache.is_terminating(&pod.name) {
+            Some(true) => PodLife::Terminating,
+            None if self.own_life != PodLife::Running => PodLife::Deleted,
+            Some(false) | None => PodLife::Running,
+        };
         let changed = settings != self.settings
             || pod != self.pod
-            || stopping != self.stopping_pods
+            || own_life != self.own_life
             || !self.living_pods.is_subset(&living);
         self.settings = settings;
         self.pod = pod;
         self.living_pods = living;
-        self.stopping_pods = stopping;
+        self.own_life = own_life;
         self.outbox.settings = true;
         self.refresh_cluster_problems();
         if self.refresh_gateway_pods(now) || changed {
@@ -395,7 +408,11 @@ impl Reconciler {
 
     /// Applies the list of places that the gateway of this pod has bound.
     pub fn apply_bound_places(&mut self, places: &BoundPlaces, now: Instant) {
-        let changed = self.port_tracker.update(places, now);
+        let mut changed = self.port_tracker.update(places, now);
+        // The gateway of such a pod does not start again. If it is the last one, no other replica closes its slices.
+        if self.own_life != PodLife::Running {
+            changed.extend(self.port_tracker.expire(now + port_tracker::GRACE));
+        }
         self.mark_services_dirty(changed, now);
     }
 
@@ -470,13 +487,13 @@ impl Reconciler {
     /// When [`Reconciler::tick`] or [`Reconciler::next_job`] must be called next. `lowest` is the lowest priority that may
     /// start now; None if no job may start.
     #[must_use]
-    pub fn next_due(&self, lowest: Option<Priority>, now: Instant) -> Instant {
+    pub fn next_due(&self, lowest: Option<Priority>) -> Instant {
         let lowest = lowest.filter(|_| self.is_synced());
         let deadlines = [
             lowest.and_then(|lowest| self.queue.next_due(lowest)),
             self.port_tracker.next_expiry(),
             self.new_stand_ins.next_due(),
-            self.pod_tracker.next_expiry(now),
+            self.pod_tracker.next_expiry(),
         ];
         deadlines
             .into_iter()

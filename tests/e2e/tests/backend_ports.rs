@@ -64,6 +64,9 @@ spec: {accessLog: {calls: Errors}}
 #[test]
 fn check_and_the_proxies_name_a_wrong_port() {
     let mut clusterset = Clusterset::relocated();
+    // The edge would serve the port 80 at 8080, which another program may have.
+    let gateway = include_str!("../../../clusters/local/aks-westeurope/manifests/gateway.yaml");
+    clusterset.apply(AKS, "gateway", &gateway.replace("port: 80\n", "port: 7080\n"));
     clusterset.apply(AKS, "wrong-ports", ROUTES);
     // The edge logs a connection without a backend only at this level.
     clusterset.set_variable("TOMBOLO_LOG", "info,tombolo_proxy::edge=debug".to_owned());

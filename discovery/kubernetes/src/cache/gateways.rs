@@ -101,11 +101,11 @@ impl Cache {
         living.map(|(id, _)| id.name.clone()).collect()
     }
 
-    /// Gateway pods that are terminating.
+    /// Whether the gateway pod `name` is terminating. None if there is no such pod.
     #[must_use]
-    pub fn stopping_pods(&self) -> BTreeSet<String> {
-        let stopping = self.pods.iter().filter(|(_, pod)| pod.terminating);
-        stopping.map(|(id, _)| id.name.clone()).collect()
+    pub fn is_terminating(&self, name: &str) -> Option<bool> {
+        let (_, pod) = self.pods.iter().find(|(id, _)| id.name == name)?;
+        Some(pod.terminating)
     }
 
     /// The gateway pods that another one has marked, each with its node.

@@ -201,6 +201,7 @@ fn desired(input: &PlanInput<'_>, state: &ImportState) -> Option<BTreeMap<String
 ///
 /// Only an existing slice is closed. A leader before release 0.7 deletes it, and it must not come back.
 fn closed_slices(input: &PlanInput<'_>, state: &ImportState, open: &[OwnSlice]) -> Vec<OwnSlice> {
+    let names: BTreeSet<&String> = open.iter().map(|one| &one.name).collect();
     let open: BTreeSet<_> = open
         .iter()
         .map(|one| (&one.consumer, &one.pod, one.family))
@@ -218,12 +219,18 @@ fn closed_slices(input: &PlanInput<'_>, state: &ImportState, open: &[OwnSlice]) 
             .as_ref()
             .is_some_and(|pod| input.living_pods.contains(pod))
             && matches!(slice.consumer, Consumer::Service(_))
+            && !names.contains(&slice.name)
             && !open.contains(&(&slice.consumer, &slice.pod, slice.family))
             && slice.source.as_ref().is_none_or(is_exporter)
             && is_needed(input, state, slice)
-            && (slice.ports.iter()).all(|own| required.contains(&(own.port.protocol, own.port.port)))
     });
-    kept.map(OwnSlice::closed).collect()
+
+    let close = |slice: &OwnSlice| {
+        let mut closed = slice.closed();
+        (closed.ports).retain(|own| required.contains(&(own.port.protocol, own.port.port)));
+        (!closed.ports.is_empty()).then_some(closed)
+    };
+    kept.filter_map(close).collect()
 }
 
 /// The slices for a user's Service that asks for failover. They lead only to other clusters.
@@ -293,10 +300,10 @@ fn writer(input: &PlanInput<'_>, state: &ImportState, slice: &OwnSlice) -> Write
 }
 
 /// Whether the gateway in `pod` may get new connections. All replicas apply this rule to all pods, including their own, so that they
-/// do not undo each other's writes. If no pod is available, all are kept that do not stop: their agents may have lost the API server.
+/// do not undo each other's writes. If no pod is available, all are kept: their agents may have lost the API server.
 fn is_available(input: &PlanInput<'_>, pod: &str) -> bool {
-    input.available_pods.contains(pod)
-        || (input.available_pods.is_empty() && !input.stopping_pods.contains(pod))
+    let is_deleted = input.is_own_pod_deleted && pod == input.pod.name;
+    !is_deleted && (input.available_pods.is_empty() || input.available_pods.contains(pod))
 }
 
 /// Whether `slice` is still needed by the import, regardless of its pod.

@@ -19,7 +19,7 @@ struct Replica {
     /// Whether the user's Service asks for failover.
     fails_over: bool,
     living_pods: BTreeSet<String>,
-    stopping_pods: BTreeSet<String>,
+    is_deleted: bool,
 }
 
 fn replica(pod: &str, leads: bool) -> Replica {
@@ -35,7 +35,7 @@ fn replica(pod: &str, leads: bool) -> Replica {
         leads,
         fails_over: false,
         living_pods: BTreeSet::new(),
-        stopping_pods: BTreeSet::new(),
+        is_deleted: false,
     }
 }
 
@@ -63,7 +63,7 @@ impl Replica {
             served_ports: &self.served_ports,
             available_pods: &pods.iter().map(|pod| (*pod).to_owned()).collect(),
             living_pods: &self.living_pods,
-            stopping_pods: &self.stopping_pods,
+            is_own_pod_deleted: self.is_deleted,
             now: jiff::Timestamp::UNIX_EPOCH,
             failover: self.fails_over.then_some(FailoverService {
                 ports: &ports,

@@ -11,7 +11,7 @@ use tombolo_clusterset::ServiceKey;
 use tombolo_discovery::platform::AssignmentProblem;
 use tombolo_traffic::Kind;
 
-use super::{ADDRESS_ATTEMPTS, Reconciler, STANDBY_GRACE};
+use super::{ADDRESS_ATTEMPTS, PodLife, Reconciler, STANDBY_GRACE};
 use crate::api::well_known::{CLUSTER_PROPERTY, CLUSTERSET_PROPERTY};
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport};
 use crate::cache::store::ObjectId;
@@ -224,7 +224,7 @@ impl Reconciler {
             available_pods: self.pod_tracker.pods(),
             silent_pods: self.pod_tracker.silent(),
             living_pods: &self.living_pods,
-            stopping_pods: &self.stopping_pods,
+            is_own_pod_deleted: self.own_life == PodLife::Deleted,
             now: wall,
         };
         let mut replica_role = match &mut self.allocator {

@@ -90,14 +90,14 @@ impl PodTracker {
         changed
     }
 
-    /// When the next grace period ends.
+    /// When the next grace period ends. That is in the past until [`Self::update`] has noticed it.
     #[must_use]
-    pub fn next_expiry(&self, now: Instant) -> Option<Instant> {
-        self.unready_until
-            .values()
-            .filter(|deadline| **deadline > now)
-            .min()
-            .copied()
+    pub fn next_expiry(&self) -> Option<Instant> {
+        let listed = self
+            .unready_until
+            .iter()
+            .filter(|(pod, _)| self.pods.contains(*pod));
+        listed.map(|(_, deadline)| *deadline).min()
     }
 }
 
@@ -117,9 +117,9 @@ mod tests {
         assert!(tracker.update(["a", "b"], &none, &none, begin));
         assert!(!tracker.update(["a"], &none, &none, begin));
         let deadline = begin + GATEWAY_GRACE;
-        assert_eq!(tracker.next_expiry(begin), Some(deadline));
+        assert_eq!(tracker.next_expiry(), Some(deadline));
         assert!(!tracker.update(["a", "b"], &none, &none, begin + GATEWAY_GRACE / 2));
-        assert_eq!(tracker.next_expiry(begin), None);
+        assert_eq!(tracker.next_expiry(), None);
         tracker.update(["a"], &none, &none, deadline);
         assert!(tracker.update(["a"], &none, &none, deadline + GATEWAY_GRACE));
         assert_eq!(pods(&tracker), ["a"]);
@@ -146,6 +146,7 @@ mod tests {
         assert!(!tracker.update(["a"], &BTreeSet::new(), &unready, begin + AGENT_GRACE / 2));
         assert!(tracker.update(["a"], &BTreeSet::new(), &unready, begin + AGENT_GRACE));
         assert!(pods(&tracker).is_empty());
+        assert_eq!(tracker.next_expiry(), None);
         assert!(
             !tracker.update(["a"], &BTreeSet::new(), &unready, begin + AGENT_GRACE * 2),
             "the pod is not listed again"

@@ -156,7 +156,7 @@ impl Controller {
             self.update_readiness();
             self.publish_problems(&inputs.own_problems.borrow_and_update());
             let lowest = state.concurrency.lowest_priority(state.jobs.len());
-            let due = self.reconciler.next_due(lowest, self.now().into_std());
+            let due = self.reconciler.next_due(lowest);
             tokio::select! {
                 () = shutdown.drain() => break,
                 count = inputs.watches.recv_many(&mut batch, WATCH_BATCH) => {

@@ -311,6 +311,14 @@ fn a_replica_that_ends_lets_go_first() {
     first.start_gateway();
     east.pod(first, true);
     east.until("both gateways for the third time", &both, pods_named);
+
+    // The last gateways get connections as long as they listen.
+    for replica in [&*first, &second] {
+        east.terminate(replica);
+    }
+    first.kill_gateway();
+    second.kill_gateway();
+    east.until("no gateway", &BTreeMap::new(), pods_named);
     second.stop_agent();
     first.stop_agent();
 }

@@ -167,7 +167,7 @@ impl Sim {
             served_ports: &replica.served_ports,
             available_pods: &PODS.map(str::to_owned).into(),
             living_pods: &PODS.map(str::to_owned).into(),
-            stopping_pods: &BTreeSet::new(),
+            is_own_pod_deleted: false,
             now: jiff::Timestamp::from_millisecond(self.now_ms.try_into().unwrap()).unwrap(),
             failover: None,
         };

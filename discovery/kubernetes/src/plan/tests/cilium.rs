@@ -182,20 +182,43 @@ fn a_stopping_gateway_stays_a_backend_while_it_lives() {
     let mut cluster = CiliumCluster::new();
     cluster.settle(&served);
 
-    for (stopping, open) in [(PODS[1], 2), (PODS[0], 0)] {
-        cluster.available.retain(|pod| *pod != stopping);
-        for replica in &mut cluster.replicas {
-            replica.stopping_pods.insert(stopping.to_owned());
-        }
-        cluster.settle(&served);
-        assert_eq!((cluster.open(), cluster.removed.len()), (open, 0), "{stopping}");
-    }
+    cluster.available = vec![PODS[0]];
+    cluster.settle(&served);
+    assert_eq!((cluster.open(), cluster.removed.len()), (2, 0));
 
     for replica in &mut cluster.replicas {
         replica.living_pods.remove(PODS[1]);
     }
     cluster.settle(&served);
     assert_eq!(cluster.known.len(), 2);
+}
+
+#[test]
+fn the_last_gateways_get_connections_until_their_pods_are_deleted() {
+    let served = exported(None, &["north"], false);
+    let mut cluster = CiliumCluster::new();
+    cluster.available.clear();
+    cluster.settle(&served);
+    assert_eq!(cluster.open(), 4);
+
+    for replica in &mut cluster.replicas {
+        replica.is_deleted = true;
+    }
+    cluster.settle(&served);
+    assert_eq!(cluster.open(), 0);
+}
+
+#[test]
+fn a_closed_slice_loses_only_the_port_that_its_import_loses() {
+    let ports = [port("http", Tcp, 80), port("other", Tcp, 81)];
+    let mut served = import(&ports);
+    serve(&mut served, "north", vec![slice("a", &ports, &["10.1.0.1"])]);
+    let mut cluster = CiliumCluster::new();
+    cluster.settle(&view(snapshot(&[("north", "wan")]), vec![served]));
+
+    cluster.settle(&without_ready_server(&http()));
+
+    assert_eq!((cluster.known.len(), cluster.removed.len()), (4, 2));
 }
 
 #[test]
