@@ -7,7 +7,8 @@ use tombolo_bed::{Cluster, ClusterSpec, Node, NodeComponent};
 use tombolo_test_support::within;
 
 use super::{AGENTS, await_text, join, kubectl, pods, processes, shell};
-use crate::{TIMEOUT, apply, await_rollout, get, start_joined};
+use crate::node_agent::tombolo;
+use crate::{TIMEOUT, apply, get, start_joined};
 
 const AGENT_NAMESPACE: &str = "tombolo-system-node";
 
@@ -18,7 +19,7 @@ const KILLS_ABOVE: u64 = 4_096;
 #[test]
 #[ignore = "needs real clusters; `make node-mode-failures` runs it"]
 fn an_evicted_agent_returns_to_a_full_node_but_a_rollout_preempts_nothing() {
-    let (testbed, _installation) = start_joined(&[ClusterSpec::numbered(1).quick_dns()], "--node-mode");
+    let (testbed, installation) = start_joined(&[ClusterSpec::numbered(1).quick_dns()], "--node-mode");
     let cluster = testbed.cluster("c1");
     let node = &cluster.nodes()[0];
     limit_memory(node);
@@ -44,12 +45,42 @@ fn an_evicted_agent_returns_to_a_full_node_but_a_rollout_preempts_nothing() {
             .then_some(())
             .ok_or_else(|| json!(agents(cluster)))
     });
-    await_rollout(cluster, "shop");
+    assert_eq!(
+        agents(cluster)[0]["spec"]["priorityClassName"],
+        "system-node-critical"
+    );
+    println!(
+        "{}",
+        kubectl(
+            cluster,
+            "get events --namespace=batch --field-selector=reason=Preempted"
+        )
+    );
 
     let running = running_pods(cluster);
     kubectl(cluster, &format!("rollout restart {AGENTS}"));
     await_text("preemptionPolicy=Never", || json!(agents(cluster)).to_string());
     assert_eq!(running_pods(cluster), running);
+
+    // The control is the same eviction without the policy.
+    kubectl(
+        cluster,
+        "delete mutatingadmissionpolicybinding tombolo-node-agent",
+    );
+    kubectl(cluster, "scale deployment/batch --namespace=batch --replicas=0");
+    within(TIMEOUT, "only the new agent is left", || {
+        match agents(cluster).as_slice() {
+            [one] if one["spec"]["priorityClassName"] == "tombolo-node-mode" => Ok(()),
+            others => Err(json!(others)),
+        }
+    });
+    apply(cluster, &workloads());
+    await_text("Unschedulable", || json!(pods(cluster, "batch")).to_string());
+
+    use_memory_in_agent(node);
+    await_text("has no node agent and no room for one", || {
+        tombolo(&installation, &testbed, &["check"])
+    });
 }
 
 fn agents(cluster: &Cluster) -> Vec<Value> {
@@ -122,7 +153,8 @@ fn limit_memory(node: &Node) {
 fn use_memory_in_agent(node: &Node) {
     let agent = processes(node, "node-agent").remove(0);
     let script = format!(
-        "group=$(sed -n 's|^[0-9]*:memory:|/memory|p; s|^0::||p' /proc/{agent}/cgroup | sort | tail -1)
+        "set -e
+         group=$(sed -n 's|^[0-9]*:memory:|/memory|p; s|^0::||p' /proc/{agent}/cgroup | head -1)
          echo $$ > /sys/fs/cgroup$group/cgroup.procs
          nsenter --target {agent} --pid sh -c '{{ head -c {EVICTS_ABOVE}M /dev/zero; sleep 300; }} | tail' &> /dev/null &"
     );
