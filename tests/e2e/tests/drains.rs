@@ -18,9 +18,6 @@ use crate::{AKS, EKS, GKE, HOLD};
 /// All callers know a new share after this time.
 const SPREAD: Duration = Duration::from_secs(1);
 
-/// Callers of each address. One alone makes too few calls to another cluster to measure a share.
-const CALLERS: usize = 3;
-
 fn drain(stage: &Stage, step_duration: &str) -> Finished {
     let step_duration = format!("--step-duration={step_duration}");
     (stage.clusterset).tombolo(&["drain", AKS, &step_duration, "-o", "json"])
@@ -66,9 +63,9 @@ fn shares_during(
 #[ignore = "needs an idle machine; `make e2e` runs it"]
 fn a_drain_and_an_undrain_move_the_intended_share_without_a_failure() {
     let stage = Stage::start_with("{}", &["--brokers=3"]);
-    let callers = |address| [address; CALLERS].map(call);
-    let [local, remote] = [AKS, GKE].map(|cluster| stage.addresses(cluster).map(callers));
-    let down = shares_during(&stage, || drain(&stage, "8s"));
+    let [local, remote] = [AKS, GKE].map(|cluster| stage.addresses(cluster).map(call));
+    // On a busy machine, a caller makes only six calls a second to another cluster. Each share needs 50.
+    let down = shares_during(&stage, || drain(&stage, "20s"));
     within(3 * LIMIT, "nothing arrives any more", || {
         let status = stage.clusterset.tombolo(&["status"]).stdout;
         status.contains("is drained").then_some(()).ok_or(status)
@@ -78,10 +75,7 @@ fn a_drain_and_an_undrain_move_the_intended_share_without_a_failure() {
     let up = shares_during(&stage, || {
         stage.clusterset.tombolo(&["undrain", AKS, "-o", "json"])
     });
-    let calls_of = |callers: [Stoppable<Vec<Call>>; CALLERS]| {
-        Vec::from_iter(callers.into_iter().flat_map(Stoppable::stop))
-    };
-    let [local, remote] = [local, remote].map(|callers| callers.map(calls_of));
+    let [local, remote] = [local, remote].map(|callers| callers.map(Stoppable::stop));
 
     local
         .iter()
