@@ -98,7 +98,8 @@ pub(crate) fn copy_with_ports(from: &Path, to: &Path, ports: &[(u16, u16)]) -> i
 
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         let is_text = ["toml", "yaml", "yml", "json"]
             .map(OsStr::new)
             .map(Some)

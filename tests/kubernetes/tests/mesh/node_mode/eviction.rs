@@ -135,7 +135,7 @@ fn workloads() -> String {
     json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string()
 }
 
-/// Gives the pods of `node` little memory, whatever the machine has.
+/// Limits the memory of all pods on `node` to [`KILLS_ABOVE`]. The kubelet reserves the rest of the machine's memory.
 fn limit_memory(node: &Node) {
     let total: u64 = shell(node, "awk '/^MemTotal/ { print int($2 / 1024) }' /proc/meminfo")
         .parse()
@@ -149,7 +149,7 @@ fn limit_memory(node: &Node) {
     node.restart(NodeComponent::Kubelet).expect("the kubelet starts");
 }
 
-/// Stands for the proxies of many busy pods. The process ends with the agent's container.
+/// Starts a process in the agent's container that uses as much memory as many busy proxies. It ends with that container.
 fn use_memory_in_agent(node: &Node) {
     let agent = processes(node, "node-agent").remove(0);
     let script = format!(
