@@ -3,12 +3,13 @@
 //! A port depends on the service, on the members of the clusterset, on the links, on ejected endpoints, on
 //! the policies and on the drill. The first call after a change computes it again.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
+use foldhash::HashMap;
 use parking_lot::{Mutex, RwLock};
 use tombolo_clusterset::balance::moves::{Move, MovedCalls};
 use tombolo_clusterset::balance::places::places;
@@ -56,6 +57,8 @@ struct Clusters {
 /// A port and what it was computed from.
 #[derive(Debug, Clone)]
 struct Entry {
+    /// The last snapshot that had the next three values. Calls with the same one need not look them up.
+    checked: Weak<Snapshot>,
     import: Option<Arc<Import>>,
     /// For the own name of a Service that fails over: the import that it follows.
     followed: Option<Arc<Import>>,
@@ -154,27 +157,40 @@ impl Upstream {
         let clusters = self
             .ports
             .clusters(snapshot, &links, self.process.changes.drill());
-        let import = snapshot.service(id.scope, &id.service);
-        let followed = import
-            .filter(|service| id.scope == Scope::Cluster && service.clusters.len() > 1)
-            .and_then(|_| snapshot.imports.get(&id.service));
-        let export = snapshot.exports.get(&id.service);
         let ejected = self.health.ejected_of(id);
         let table = match view.side {
             Side::Import => &self.ports.imports,
             Side::Export => &self.ports.exports,
         };
 
+        let has_same_surroundings = |entry: &Entry| {
+            same(entry.ejected.as_ref(), ejected.as_ref())
+                && same(entry.policies.as_ref(), view.policies)
+                && Arc::ptr_eq(&entry.clusters, &clusters)
+        };
+        if let Some(entry) = table.read().get(id)
+            && entry.checked.as_ptr() == Arc::as_ptr(snapshot)
+            && has_same_surroundings(entry)
+        {
+            return Ok(Arc::clone(&entry.port));
+        }
+
+        let import = snapshot.service(id.scope, &id.service);
+        let followed = import
+            .filter(|service| id.scope == Scope::Cluster && service.clusters.len() > 1)
+            .and_then(|_| snapshot.imports.get(&id.service));
+        let export = snapshot.exports.get(&id.service);
+
         let current = || {
-            let is_current = |entry: &&Entry| {
+            let mut table = table.write();
+            let entry = table.get_mut(id).filter(|entry| {
                 same(entry.import.as_ref(), import)
                     && same(entry.followed.as_ref(), followed)
                     && same(entry.export.as_ref(), export)
-                    && same(entry.ejected.as_ref(), ejected.as_ref())
-                    && same(entry.policies.as_ref(), view.policies)
-                    && Arc::ptr_eq(&entry.clusters, &clusters)
-            };
-            Some(Arc::clone(&table.read().get(id).filter(is_current)?.port))
+                    && has_same_surroundings(entry)
+            })?;
+            entry.checked = Arc::downgrade(snapshot);
+            Some(Arc::clone(&entry.port))
         };
         if let Some(port) = current() {
             return Ok(port);
@@ -194,6 +210,7 @@ impl Upstream {
         let kept = old.filter(|old| is_end_to_end(old.import.as_ref()) || !is_end_to_end(import));
         let port = Arc::new(self.compute(view, id, &signals, kept.as_ref().map(|old| &*old.port))?);
         let entry = Entry {
+            checked: Arc::downgrade(snapshot),
             import: import.cloned(),
             followed: followed.cloned(),
             export: export.cloned(),
