@@ -53,7 +53,8 @@ impl<F: Future> Future for WhenWoken<F> {
             })
         });
 
-        if !flag.is_set.swap(false, Ordering::AcqRel) {
+        // Most polls find no news, and a load is cheaper than a swap.
+        if !flag.is_set.load(Ordering::Relaxed) || !flag.is_set.swap(false, Ordering::AcqRel) {
             return Poll::Pending;
         }
         this.future

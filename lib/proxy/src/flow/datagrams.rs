@@ -14,7 +14,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 use tombolo_daemon::pktinfo;
-use tombolo_tunnel::{FlowPath, Silence, Speaker, UdpFlow};
+use tombolo_tunnel::{FlowPath, Silence, Speaker, UdpFlow, when_woken};
 
 use crate::telemetry::{End, FlowRecord};
 use crate::upstream::{DatagramBackend, Upstream};
@@ -112,12 +112,19 @@ impl Relay<'_> {
         let record = self.record;
         let paths = [client.path(), backend.path()];
         let is_crowded = || paths.iter().flatten().any(FlowPath::is_crowded) || (self.is_crowded)();
-        let mut lost = pin!(async {
+        let lost = async {
             match record.info.callee.service().zip(self.endpoint) {
                 Some((port, endpoint)) => self.upstream.health.lost(process, port, endpoint).await,
                 None => std::future::pending().await,
             }
-        });
+        };
+        let mut ended = pin!(when_woken(async {
+            tokio::select! {
+                () = lost => {}
+                // UDP flows have no end of their own, so a drain does not wait for one.
+                () = process.shutdown.drain() => {}
+            }
+        }));
 
         let mut silence = Silence::new(process.seams.clock.now());
         let mut is_answered = false;
@@ -151,9 +158,7 @@ impl Relay<'_> {
                     Ok(None) => return Ok(End::ResetByTunnel("its tunnel was closed".to_owned())),
                     Err(error) => break error,
                 },
-                () = &mut lost => return Ok(End::Completed),
-                // UDP flows have no end of their own, so a drain does not wait for one.
-                () = process.shutdown.drain() => return Ok(End::Completed),
+                () = &mut ended => return Ok(End::Completed),
                 () = silence.over(is_crowded) => return Ok(End::Completed),
             };
             silence.broken_by(speaker, process.seams.clock.now());
