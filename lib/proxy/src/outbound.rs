@@ -200,14 +200,7 @@ impl Outbound {
         let version = match protocol {
             Protocol::Http(version) => version,
             _ => match Box::pin(self.connect(stream, protocol, destination, record)).await? {
-                Break(connected) => {
-                    let (client, connected, placement) = *connected;
-                    record.connected(connected.labels(&process.cluster), connected.attempts);
-                    return Ok(tokio::select! {
-                        end = flow::relay(client, connected.backend, record) => end,
-                        end = Box::pin(flow::until_closure(upstream, placement, record)) => end,
-                    });
-                }
+                Break(connected) => return Ok(Box::pin(self.relay(connected, record)).await),
                 Continue((client, version)) => {
                     stream = client;
                     version
@@ -217,6 +210,19 @@ impl Outbound {
 
         record.carries_requests();
         Ok(self.serve_requests(stream, version, record).await)
+    }
+
+    /// Copies the bytes of a flow without HTTP.
+    async fn relay(&self, flow: Box<ConnectedFlow>, record: &mut FlowRecord<'_>) -> End {
+        let upstream = &self.upstream;
+        // The braces move the box, so that it is freed at the end of this statement.
+        let (client, connected, placement) = *{ flow };
+        record.connected(connected.labels(&upstream.process.cluster), connected.attempts);
+
+        tokio::select! {
+            end = flow::relay(client, connected.backend, record) => end,
+            end = Box::pin(flow::until_closure(upstream, placement, record)) => end,
+        }
     }
 
     /// None unless ServiceEntries or an egress mode concern a connection to `destination`.
@@ -437,6 +443,6 @@ mod tests {
             size_of::<F>()
         }
         let size = size_of_task(Outbound::serve_client);
-        assert!(size <= 1900, "{size} bytes");
+        assert!(size <= 1536, "{size} bytes");
     }
 }

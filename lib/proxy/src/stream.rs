@@ -128,6 +128,9 @@ impl<T: AsyncRead + Unpin> ReadFilter<T> for Unread {
         let len = self.0.len().min(buffer.remaining());
         buffer.put_slice(&self.0[..len]);
         self.0.advance(len);
+        if self.0.is_empty() {
+            self.0 = BytesMut::new();
+        }
         Poll::Ready(Ok(()))
     }
 }

@@ -55,14 +55,18 @@ pub(crate) enum NextStep {
     Continue,
     /// It ends.
     Close,
-    /// It carries another protocol from now on. The backend's connection belongs to it.
-    Tunnel {
-        backend: Box<Http1>,
-        /// The server has answered a CONNECT with 2xx, and not an upgrade with 101.
-        is_connect: bool,
-        /// None at the sidecar of the server.
-        placement: Option<Box<Placement>>,
-    },
+    /// It carries another protocol from now on.
+    Tunnel(Box<Tunnel>),
+}
+
+/// The backend of a client that has changed its protocol.
+#[derive(Debug)]
+pub(crate) struct Tunnel {
+    pub(super) backend: Box<Http1>,
+    /// The server has answered a CONNECT with 2xx, and not an upgrade with 101.
+    pub(super) is_connect: bool,
+    /// None at the sidecar of the server.
+    pub(super) placement: Option<Placement>,
 }
 
 /// One request and its response.

@@ -16,7 +16,7 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Gathered, when_woken};
 
 use super::downstream::{Role, Session};
-use super::exchange::{Exchange, NextStep};
+use super::exchange::{Exchange, NextStep, Tunnel};
 use super::reply::Reply;
 use super::{answer, boxed, upgrade};
 use crate::codec::Version;
@@ -70,26 +70,21 @@ pub(crate) trait Handler: Send + Sync + 'static {
 }
 
 /// Serves all requests of a connection.
-pub(crate) async fn serve(handler: impl Handler, stream: Stream) -> End {
-    let served = match handler.session().version {
-        Version::Http1 => serve_http1(&handler, stream).await,
-        Version::Http2 => Box::pin(serve_http2(handler, stream)).await,
-    };
-    served.map_or_else(|error| End::ResetByLocal(error.to_string()), |()| End::Completed)
-}
-
-/// Runs one request.
 #[expect(
     clippy::manual_async_fn,
-    reason = "the future of an `async fn` would contain `exchange` twice"
+    reason = "the future of an `async fn` would contain its arguments twice"
 )]
-fn run<'e>(
-    handler: &'e impl Handler,
-    mut exchange: Exchange<'e>,
-) -> impl Future<Output = io::Result<NextStep>> {
-    async move { handler.serve(&mut exchange).await }
+pub(crate) fn serve(handler: impl Handler, stream: Stream) -> impl Future<Output = End> {
+    async move {
+        let served = match handler.session().version {
+            Version::Http1 => serve_http1(&handler, stream).await,
+            Version::Http2 => Box::pin(serve_http2(handler, stream)).await,
+        };
+        served.map_or_else(|error| End::ResetByLocal(error.to_string()), |()| End::Completed)
+    }
 }
 
+/// Most connections are idle. So only the wait is in this future, and all other steps are boxed.
 async fn serve_http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
     let session = handler.session();
     let (mut reader, mut writer) = split(stream);
@@ -126,59 +121,71 @@ async fn serve_http1(handler: &impl Handler, stream: Stream) -> io::Result<()> {
             }
         };
         if !begins {
-            return end(reader, writer).await;
+            break;
         }
 
-        let read = read_head(&mut reader).await;
-        let (head, mut connection) = match read {
-            Ok(Some(read)) => read,
-            Ok(None) => return end(reader, writer).await,
-            Err(HeadError::Connection(error)) => return Err(error),
-            Err(HeadError::Malformed(malformed)) => return refuse(handler, reader, writer, malformed).await,
-        };
-        connection.keeps_alive &= !shutdown.is_draining();
-
-        let mut remaining = BodyDecoder::new(head.length, connection.is_chunked);
-        let exchange = Exchange {
-            head,
-            body: Body::Http1 {
-                reader: &mut reader,
-                remaining: &mut remaining,
-            },
-            reply: Reply::Http1 {
-                writer: &mut writer,
-                connection,
-            },
-        };
-
-        match boxed(|| run(handler, exchange)).await? {
-            NextStep::Continue if remaining == BodyDecoder::Nothing => {
+        match boxed(|| serve_request(handler, &mut reader, &mut writer)).await? {
+            NextStep::Continue => {
                 session.downstream.set_new(false);
                 used = session.upstream.process.now();
             }
-            NextStep::Continue | NextStep::Close => return end(reader, writer).await,
-            NextStep::Tunnel {
-                backend,
-                is_connect,
-                placement,
-            } => {
-                let refuses_requests = is_connect && handler.checks_requests();
-                let _open = placement
-                    .as_ref()
-                    .and_then(|placement| session.upstream.note_connection(placement));
-                let cluster = placement.as_ref().map(|placement| placement.cluster.clone());
-                let closure = session
-                    .upstream
-                    .until_closure(|| placement.map(|boxed| *boxed), || None);
-                let (client, from_client) = join(reader, writer);
-                return tokio::select! {
-                    ended = Box::pin(upgrade::relay(client, from_client, *backend, refuses_requests)) => ended,
-                    closure = Box::pin(closure) => {
-                        cluster.inspect(|cluster| session.upstream.telemetry.note_reset(cluster));
-                        Err(io::Error::new(io::ErrorKind::ConnectionAborted, closure))
-                    }
-                };
-            }
+            NextStep::Close => break,
+            NextStep::Tunnel(tunnel) => return Box::pin(relay(handler, reader, writer, *tunnel)).await,
+        }
+    }
+
+    Box::pin(end(reader, writer)).await
+}
+
+/// Reads and serves an HTTP/1 request that has begun.
+async fn serve_request(
+    handler: &impl Handler,
+    reader: &mut Reader,
+    writer: &mut Writer,
+) -> io::Result<NextStep> {
+    let (head, mut connection) = match read_head(reader).await {
+        Ok(Some(read)) => read,
+        Ok(None) => return Ok(NextStep::Close),
+        Err(HeadError::Connection(error)) => return Err(error),
+        Err(HeadError::Malformed(malformed)) => {
+            report_refusal(handler, &malformed);
+            writer.refuse(malformed.status, malformed.reason);
+            return Ok(NextStep::Close);
+        }
+    };
+    connection.keeps_alive &= !handler.session().upstream.process.shutdown.is_draining();
+
+    let remaining = &mut BodyDecoder::new(head.length, connection.is_chunked);
+    let mut exchange = Exchange {
+        head,
+        body: Body::Http1 { reader, remaining },
+        reply: Reply::Http1 { writer, connection },
+    };
+
+    Ok(match handler.serve(&mut exchange).await? {
+        NextStep::Continue if !exchange.body.is_over() => NextStep::Close,
+        next => next,
+    })
+}
+
+/// Copies the bytes of a connection that has changed its protocol.
+async fn relay(handler: &impl Handler, reader: Reader, writer: Writer, tunnel: Tunnel) -> io::Result<()> {
+    let upstream = &handler.session().upstream;
+    let Tunnel {
+        backend,
+        is_connect,
+        placement,
+    } = tunnel;
+    let refuses_requests = is_connect && handler.checks_requests();
+    let _open = placement.as_ref().and_then(|one| upstream.note_connection(one));
+    let cluster = placement.as_ref().map(|one| one.cluster.clone());
+
+    let (client, from_client) = join(reader, writer);
+    tokio::select! {
+        ended = upgrade::relay(client, from_client, *backend, refuses_requests) => ended,
+        closure = upstream.until_closure(|| placement, || None) => {
+            cluster.inspect(|cluster| upstream.telemetry.note_reset(cluster));
+            Err(io::Error::new(io::ErrorKind::ConnectionAborted, closure))
         }
     }
 }
@@ -203,18 +210,6 @@ fn idle_max(session: &Session) -> Duration {
         Some(public) if !public.is_proxy => PUBLIC_IDLE_MAX,
         _ => IDLE_MAX,
     }
-}
-
-/// Answers a request that cannot be read, and ends the connection.
-async fn refuse(
-    handler: &impl Handler,
-    reader: Reader,
-    mut writer: Writer,
-    malformed: Malformed,
-) -> io::Result<()> {
-    report_refusal(handler, &malformed);
-    writer.refuse(malformed.status, malformed.reason);
-    end(reader, writer).await
 }
 
 fn report_refusal(handler: &impl Handler, reason: &Malformed) {

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use rand::Rng;
 use tombolo_clusterset::mesh::edges::Security;
 use tombolo_traffic::Request;
-use tombolo_traffic::model::{Backend, Balancing, HashOn, Retry, Rule, ServicePolicy, Timeouts};
+use tombolo_traffic::model::{
+    Backend, Balancing, HashOn, HeaderChanges, Retry, Rule, ServicePolicy, Timeouts,
+};
 use tombolo_traffic::request::parameter;
 use tombolo_wire::authorizer::AppendAction;
 
@@ -24,8 +26,10 @@ use crate::upstream::port::Port;
 pub(crate) struct HttpTarget {
     pub(crate) rule: Option<Arc<Rule>>,
     pub(crate) port: Arc<Port>,
-    /// The backend of the rule. None for the service that was called.
-    pub(crate) backend: Option<Backend>,
+    /// The subset that the backend of the rule names.
+    subset: Option<Arc<str>>,
+    /// What that backend changes of a response. None if it changes nothing.
+    changes_of_backend: Option<Box<HeaderChanges>>,
     /// Whether the client's connection ends if the backend cannot be reached. The client then resolves its
     /// name again.
     pub(crate) ends_client_at_failure: bool,
@@ -38,7 +42,7 @@ pub(crate) struct HttpTarget {
     /// Changes of the response besides those of rule and backend.
     pub(crate) changes: Vec<HeaderChange>,
     /// The cookie that binds the client to its endpoint from now on.
-    new_cookie: Option<NewCookie>,
+    new_cookie: Option<Box<NewCookie>>,
 }
 
 /// A cookie for a client that has none yet.
@@ -75,9 +79,12 @@ impl HttpTarget {
         head: &RequestHead,
         rule: Option<Arc<Rule>>,
         port: Arc<Port>,
-        backend: Option<Backend>,
+        backend: Option<&Backend>,
     ) -> Self {
-        let policy = port.policy(backend.as_ref().and_then(|backend| backend.subset.as_deref()));
+        let subset = backend.and_then(|backend| backend.subset.clone());
+        let changes = backend.map(|backend| &backend.response);
+        let policy = port.policy(subset.as_deref());
+
         // A sidecar would pass HTTP/2 on to its application, and sidecars multiplex their connections in any
         // case.
         let has_sidecars = || port.all.iter().any(|one| one.labels.security == Security::Mtls);
@@ -88,11 +95,15 @@ impl HttpTarget {
         };
 
         Self {
-            new_cookie: new_cookie(session, head, &policy.balancing),
+            new_cookie: new_cookie(session, head, &policy.balancing).map(Box::new),
             version: translate::possible(head, session.version, wanted),
             rule,
             port,
-            backend,
+            subset,
+            changes_of_backend: changes
+                .filter(|changes| !changes.is_empty())
+                .cloned()
+                .map(Box::new),
             ends_client_at_failure: false,
             leaves_cluster: false,
             tls: None,
@@ -101,11 +112,11 @@ impl HttpTarget {
     }
 
     pub(crate) fn subset(&self) -> Option<&Arc<str>> {
-        self.backend.as_ref()?.subset.as_ref()
+        self.subset.as_ref()
     }
 
     pub(crate) fn subset_name(&self) -> Option<&str> {
-        self.backend.as_ref()?.subset.as_deref()
+        self.subset.as_deref()
     }
 
     pub(crate) fn policy(&self) -> &Arc<ServicePolicy> {
@@ -124,8 +135,8 @@ impl HttpTarget {
 
     /// Changes the headers of a response as backend, rule and authorizers want.
     pub(crate) fn change(&self, headers: &mut Headers) {
-        if let Some(backend) = &self.backend {
-            headers.apply(&backend.response);
+        if let Some(changes) = &self.changes_of_backend {
+            headers.apply(changes);
         }
         if let Some(rule) = &self.rule {
             headers.apply(&rule.response);

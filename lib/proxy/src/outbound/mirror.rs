@@ -102,7 +102,7 @@ async fn send_one(
     head.expects_continue = false;
     head.upgrade = None;
 
-    let target = HttpTarget::new(&session, &head, None, port, Some(mirror.backend));
+    let target = HttpTarget::new(&session, &head, None, port, Some(&mirror.backend));
     let Ok(mut target) = router.complete_target(target, &head).await else {
         return;
     };

@@ -342,7 +342,7 @@ impl<'r> Router<'r> {
             change_request(rule, backend, sender, head);
         }
 
-        Ok(HttpTarget::new(session, head, rule, port, Some(backend.clone())))
+        Ok(HttpTarget::new(session, head, rule, port, Some(backend)))
     }
 
     /// The port `id`. For a host outside the clusterset, `called` is the address that the client called.

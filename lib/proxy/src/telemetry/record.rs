@@ -62,7 +62,7 @@ pub(crate) struct Record<'t> {
     /// For a call to the edge without a readable request: the settings of its Gateway.
     pub(crate) settings: Option<Arc<Settings>>,
     /// None unless the log, a trace or a tap may show the call.
-    sample: Option<Sample>,
+    sample: Option<Box<Sample>>,
     /// The fault of a drill, if one concerned the service when the request began.
     pub(crate) fault: Option<Arc<DrillFault>>,
     /// What the fault has done to the request.
@@ -295,11 +295,13 @@ impl<'t> Record<'t> {
     ) {
         let log = settings.and_then(|settings| settings.access_log);
         let is_shown = span.is_some() || log.is_some() || self.telemetry.observer.taps.are_open();
-        self.sample = is_shown.then(|| Sample {
-            head: head(),
-            failed_tries: Vec::new(),
-            log,
-            span,
+        self.sample = is_shown.then(|| {
+            Box::new(Sample {
+                head: head(),
+                failed_tries: Vec::new(),
+                log,
+                span,
+            })
         });
     }
 

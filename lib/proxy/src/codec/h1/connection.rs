@@ -75,27 +75,17 @@ pub(crate) enum HeadError {
 
 impl Reader {
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if let Some(chunk) = self.poll_chunk(cx) {
-            return chunk;
+        let mut stream = self.half.lock();
+        if let Some(chunk) = stream.poll_chunk(cx) {
+            return chunk.map_ok(|chunk| append(&mut self.input, chunk));
         }
 
         SCRATCH.with_borrow_mut(|scratch| {
             let mut buffer = ReadBuf::uninit(scratch);
-            ready!(Pin::new(&mut self.half).poll_read(cx, &mut buffer))?;
+            ready!(Pin::new(&mut *stream).poll_read(cx, &mut buffer))?;
             self.input.extend_from_slice(buffer.filled());
             Poll::Ready(Ok(buffer.filled().len()))
         })
-    }
-
-    /// Takes bytes that the stream has in memory. None if it keeps none there.
-    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Option<Poll<io::Result<usize>>> {
-        let chunk = self.half.poll_chunk(cx)?;
-
-        Some(chunk.map_ok(|chunk| {
-            let len = chunk.len();
-            self.input.unsplit(chunk);
-            len
-        }))
     }
 
     /// Reads more. Returns how much; 0 at the end.
@@ -107,12 +97,13 @@ impl Reader {
     /// copy.
     async fn fill_long(&mut self) -> io::Result<usize> {
         poll_fn(|cx| {
-            if let Some(chunk) = self.poll_chunk(cx) {
-                return chunk;
+            let mut stream = self.half.lock();
+            if let Some(chunk) = stream.poll_chunk(cx) {
+                return chunk.map_ok(|chunk| append(&mut self.input, chunk));
             }
 
             let mut part = BytesMut::with_capacity(READ_MAX);
-            let read = ready!(poll_read_buf(Pin::new(&mut self.half), cx, &mut part))?;
+            let read = ready!(poll_read_buf(Pin::new(&mut *stream), cx, &mut part))?;
             // A short part must not keep a large buffer alive.
             self.input = if read < COPIED_MAX { part[..].into() } else { part };
             Poll::Ready(Ok(read))
@@ -223,6 +214,13 @@ impl Reader {
             }
         }
     }
+}
+
+/// Adds `chunk` to `input`, without a copy if that is empty. Returns its length.
+fn append(input: &mut BytesMut, chunk: BytesMut) -> usize {
+    let len = chunk.len();
+    input.unsplit(chunk);
+    len
 }
 
 /// The outgoing direction. What it writes waits until [`Writer::flush`].

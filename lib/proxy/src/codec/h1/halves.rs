@@ -4,11 +4,10 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use bytes::{Buf, Bytes, BytesMut};
-use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use bytes::{Buf, Bytes};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::io::AsyncWrite;
 use tombolo_daemon::seam::net::Stream;
 
 use crate::stream::unconnected;
@@ -25,25 +24,15 @@ pub(super) fn split(stream: Stream) -> (ReadHalf, WriteHalf) {
 }
 
 impl ReadHalf {
-    /// See [`Stream::poll_chunk`].
-    pub(super) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Option<Poll<io::Result<BytesMut>>> {
-        self.0.lock().poll_chunk(cx)
+    /// The stream, for one poll.
+    pub(super) fn lock(&self) -> MutexGuard<'_, Stream> {
+        self.0.lock()
     }
 
     /// The stream of this half and of `writer`.
     pub(super) fn join(self, writer: WriteHalf) -> Stream {
         drop(writer);
         std::mem::replace(&mut self.0.lock(), unconnected())
-    }
-}
-
-impl AsyncRead for ReadHalf {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0.lock()).poll_read(cx, buffer)
     }
 }
 

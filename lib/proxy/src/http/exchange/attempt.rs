@@ -18,7 +18,7 @@ use super::lease::Lease;
 use super::progress::Progress;
 use super::retries::Retries;
 use super::upload::Upload;
-use super::{Exchange, NextStep, earlier, fault, gone_before_connection};
+use super::{Exchange, NextStep, Tunnel, earlier, fault, gone_before_connection};
 use crate::codec::body::{CopyError, Sink, copy_encoded};
 use crate::codec::message::{Length, RequestHead, ResponseHead};
 use crate::codec::{Version, translate};
@@ -141,13 +141,11 @@ impl<'t> Try<'t> {
 
         match (transfer, lease.connection) {
             (Transfer::Upgrade, Connection::Http1(backend)) => {
-                let is_connect = exchange.head.is("CONNECT");
-                let placement = self.placement(&endpoint).map(Box::new);
-                return NextStep::Tunnel {
+                return NextStep::Tunnel(Box::new(Tunnel {
                     backend,
-                    is_connect,
-                    placement,
-                };
+                    is_connect: exchange.head.is("CONNECT"),
+                    placement: self.placement(&endpoint),
+                }));
             }
             (Transfer::Complete, Connection::Http1(connection)) if connection.can_serve_another() => {
                 let downstream = &self.session.downstream;
@@ -212,9 +210,7 @@ impl<'t> Try<'t> {
             self.timed_out(retries)
         };
         let mut closure = pin!(
-            self.session
-                .upstream
-                .until_closure(|| self.placement(endpoint), || None)
+            self.until_closure(endpoint)
                 .inspect(|_| progress.lock().tell(Feedback::dismiss))
         );
 
@@ -361,6 +357,16 @@ impl<'t> Try<'t> {
             true => self.until,
             false => self.deadline,
         }
+    }
+
+    /// Resolves when a drain or a drill ends the request. Only the caller's side decides that.
+    async fn until_closure(&self, endpoint: &Endpoint) -> Closure {
+        if self.session.downstream.is_inbound() {
+            return std::future::pending().await;
+        }
+
+        let upstream = &self.session.upstream;
+        upstream.until_closure(|| self.placement(endpoint), || None).await
     }
 
     /// Where the request goes. None at the sidecar of the server.
