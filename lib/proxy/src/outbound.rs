@@ -183,7 +183,7 @@ impl Outbound {
 
         if let Some(leaving) = self.begin_egress(destination, address) {
             return match Box::pin(leaving.open(stream, record)).await? {
-                Passage::Bytes(both) => Ok(flow::relay(both.0, both.1, record).await),
+                Passage::Bytes(both) => Ok(Box::pin(flow::relay(both.0, both.1, record)).await),
                 Passage::Requests(stream, version) => Ok(self.serve_requests(stream, version, record).await),
                 Passage::Ended(end) => Ok(end),
             };
