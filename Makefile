@@ -11,7 +11,7 @@ SEEDS ?= 50
 SIM_PROFILE ?= dev
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release
-DIST := $(TARGET)/dist-build/dist
+PROGRAM = $(TARGET)/dist-build/tombolo-$(ARCH)
 # The binary that the tests start: for CI the one that they are built with anyway, for `make nightly` that of users.
 export TOMBOLO_BIN ?= $(TARGET)/debug/tombolo
 # Go downloads a newer toolchain for the modules that need one, as it downloads their dependencies.
@@ -128,8 +128,19 @@ release:
 	cargo build --release --locked -p tombolo -p tombolo-bench
 
 .PHONY: dist
-dist: ## The files of a release, in target/dist; ARCH=amd64|arm64
+dist: program ## The files of a release, in target/dist; ARCH=amd64|arm64; PGO=1 makes the program faster, and builds twice
 	clusters/image/dist $(ARCH) $(TARGET)
+
+.PHONY: program
+program:
+	$(if $(filter 1,$(PGO)),@$(MAKE) --no-print-directory training-tools)
+	clusters/image/build $(ARCH) $(TARGET) '$(PGO)'
+
+.PHONY: training-tools
+training-tools:
+	@for program in h2load dnsperf dig openssl python3; do command -v $$program >/dev/null || { $(SUDO) apt-get update -qq; \
+	    $(SUDO) apt-get install -y -qq --no-install-recommends nghttp2-client dnsperf bind9-dnsutils openssl python3; }; done
+	@test -x "$$(rustc --print target-libdir)/../bin/llvm-profdata" || rustup component add llvm-tools
 
 .PHONY: dist-all
 dist-all: ## The same for both architectures, on amd64; installs the cross compiler
@@ -143,10 +154,11 @@ publish: ## Upload these files and the image to GitHub; the workflow of a tag ca
 	clusters/image/publish $(TARGET)/dist
 
 .PHONY: bench
-bench: ## The program of `make dist` beside its peers; fails if a row is worse than stored; WORKS=dns selects a part, RECORD=1 stores it
-	cargo build --profile dist --locked -p tombolo -p tombolo-bench --target-dir $(TARGET)/dist-build
-	$(DIST)/tombolo-bench install $(WORKS)
-	TOMBOLO_BIN=$(DIST)/tombolo $(DIST)/tombolo-bench run $(if $(filter 1,$(RECORD)),--record) $(WORKS)
+bench: PGO = 1
+bench: program ## The program of a release beside its peers; fails if a row is worse than stored; WORKS=dns selects a part, RECORD=1 stores it
+	cargo build --release --locked -p tombolo-bench
+	$(RELEASE)/tombolo-bench install $(WORKS)
+	TOMBOLO_BIN=$(PROGRAM) $(RELEASE)/tombolo-bench run $(if $(filter 1,$(RECORD)),--record) $(WORKS)
 
 .PHONY: profile
 profile: release ## The most expensive functions; LOAD=bulk; needs perf and root

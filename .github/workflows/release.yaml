@@ -18,7 +18,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
-      - run: make dist
+      - run: make dist PGO=1
       - uses: actions/upload-artifact@v4
         with: { name: "${{ matrix.runner }}", path: target/dist/tombolo-* }
   macos:
