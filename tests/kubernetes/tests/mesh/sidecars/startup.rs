@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tombolo_bed::{Cluster, ClusterSpec};
 
 use crate::{apply, has_sidecars, label, run, start_joined};
@@ -13,6 +13,8 @@ const LATER_MAX: Duration = Duration::from_secs(3);
 
 /// Pods of each kind. The medians are compared.
 const PODS: usize = 7;
+
+const SOCAT: &str = "alpine/socat:1.7.4.4";
 
 #[test]
 #[ignore = "asserts real times; `make sidecars` runs it"]
@@ -29,27 +31,47 @@ fn a_sidecar_delays_a_pod_by_at_most_three_seconds() {
     }
     label(cluster, "tombolo.io/mesh=enabled");
 
-    let round = |number| {
-        (
-            time_to_ready(cluster, "plain", number),
-            time_to_ready(cluster, "shop", number),
-        )
-    };
-    let (mut without, mut with): (Vec<_>, Vec<_>) = (0..PODS).map(round).unzip();
+    let (mut without, mut control, mut with) = (Vec::new(), Vec::new(), Vec::new());
+    for number in 0..PODS {
+        let name = format!("greeter-{number}");
+        without.push(time_to_ready(cluster, "plain", &name, &json!([])));
+        control.push(time_to_ready(
+            cluster,
+            "plain",
+            &format!("control-{number}"),
+            &trivial_sidecar(),
+        ));
+        with.push(time_to_ready(cluster, "shop", &name, &json!([])));
+    }
     assert!(has_sidecars(cluster), "every pod of `shop` has a sidecar");
-    without.sort();
-    with.sort();
-    println!("pods were ready after {with:.1?} with a sidecar, and after {without:.1?} without");
+
+    for times in [&mut without, &mut control, &mut with] {
+        times.sort();
+    }
+    println!(
+        "pods were ready after {with:.1?} with a sidecar, {control:.1?} with a trivial one, and {without:.1?} without"
+    );
     assert!(with[PODS / 2] <= without[PODS / 2] + LATER_MAX);
 }
 
+/// Init containers like those of Tombolo that have no work. They show which part of the time is the kubelet's.
+fn trivial_sidecar() -> Value {
+    json!([
+        { "name": "rules", "image": SOCAT, "command": ["socat", "-V"] },
+        {
+            "name": "sidecar", "image": SOCAT, "restartPolicy": "Always",
+            "command": ["socat", "TCP6-LISTEN:26,ipv6only=0,reuseaddr,fork", "SYSTEM:echo ready"],
+            "startupProbe": { "tcpSocket": { "port": 26 }, "periodSeconds": 1, "failureThreshold": 60 },
+        },
+    ])
+}
+
 /// Creates a pod, and returns the time until it is ready.
-fn time_to_ready(cluster: &Cluster, namespace: &str, number: usize) -> Duration {
-    let name = format!("greeter-{number}");
+fn time_to_ready(cluster: &Cluster, namespace: &str, name: &str, init_containers: &Value) -> Duration {
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "namespace": namespace },
-        "spec": { "containers": [{
-            "name": "greeter", "image": "alpine/socat:1.7.4.4",
+        "spec": { "initContainers": init_containers, "containers": [{
+            "name": "greeter", "image": SOCAT,
             "command": ["socat", "TCP6-LISTEN:25,ipv6only=0,reuseaddr,fork", "SYSTEM:echo 220 ready"],
             "readinessProbe": { "tcpSocket": { "port": 25 }, "periodSeconds": 1 },
         }] },
@@ -63,7 +85,7 @@ fn time_to_ready(cluster: &Cluster, namespace: &str, number: usize) -> Duration 
             "wait",
             "--for=condition=Ready",
             "pod",
-            &name,
+            name,
             &namespace,
             "--timeout=120s",
         ],
