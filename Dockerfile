@@ -3,7 +3,7 @@
 #     docker build --tag localhost/tombolo:0.7.0 .
 #
 # On Debian, `make dist` builds a smaller image, without a shell, and needs no container engine.
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --profile dist --locked --package tombolo

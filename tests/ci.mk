@@ -15,7 +15,7 @@ local: ## `make test`, and all of these but the last two, which need Kubernetes
 # Install what the tests need, from Debian.
 .PHONY: tools
 tools:
-	@command -v go >/dev/null || { echo "Go 1.26.6 is needed to build Kubernetes for the tests, and is not on the PATH: see https://go.dev/doc/install" >&2; exit 1; }
+	@command -v go >/dev/null || { echo "Go 1.27 is needed to build Kubernetes for the tests, and is not on the PATH: see https://go.dev/doc/install" >&2; exit 1; }
 	@missing=(); \
 	command -v dig >/dev/null || missing+=(bind9-dnsutils); \
 	command -v curl >/dev/null || missing+=(curl); \

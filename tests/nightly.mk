@@ -8,9 +8,6 @@ VAULT_VERSION := 2.0.1
 VAULT := $(CACHE)/vault-$(VAULT_VERSION)/bin/vault
 OAUTH2_PROXY_VERSION := 7.15.1
 OAUTH2_PROXY := $(CACHE)/oauth2-proxy-$(OAUTH2_PROXY_VERSION)/bin/oauth2-proxy
-# conda-forge has no standard library for macOS in the version of `rust-toolchain.toml`.
-MACOS_RUST_VERSION := 1.96.0
-MACOS_RUST := $(CACHE)/rust-macos-$(MACOS_RUST_VERSION)
 ZIG := $(CACHE)/zig
 # Raise the number when the versions change.
 DATABASES := $(CACHE)/databases-1
@@ -69,17 +66,14 @@ vet-large: ## `go vet` for the modules that are too large for `make check`
 	$(call vet,$(LARGE_GO_MODULES))
 
 .PHONY: macos
-macos: $(MACOS_RUST)/bin/cargo $(ZIG)/bin/cargo-zigbuild ## The program compiles for macOS, with its C parts; it is not linked; needs micromamba
-	PATH=$(ZIG)/bin:$(MACOS_RUST)/bin:$$PATH CARGO_INCREMENTAL=0 cargo-zigbuild check --locked -p tombolo \
+macos: $(ZIG)/bin/cargo-zigbuild ## The program compiles for macOS, with its C parts; it is not linked
+	rustup target add aarch64-apple-darwin
+	PATH=$(ZIG)/bin:$$PATH CARGO_INCREMENTAL=0 cargo-zigbuild check --locked -p tombolo \
 	    --target aarch64-apple-darwin --target-dir $(TARGET)/macos
-
-$(MACOS_RUST)/bin/cargo:
-	micromamba create --yes --quiet --prefix $(MACOS_RUST) --channel conda-forge \
-	    rust=$(MACOS_RUST_VERSION) rust-std-aarch64-apple-darwin=$(MACOS_RUST_VERSION)
 
 $(ZIG)/bin/cargo-zigbuild:
 	python3 -m venv $(ZIG)
-	$(ZIG)/bin/pip install --quiet cargo-zigbuild==0.24.1 ziglang==0.17.1
+	$(ZIG)/bin/pip install --quiet cargo-zigbuild==0.25.1 ziglang==0.17.1
 
 .PHONY: dist-test
 dist-test: programs dist ## These files work in an empty folder, with Helm and skopeo, and in a real cluster; needs root

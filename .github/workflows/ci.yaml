@@ -8,12 +8,14 @@ permissions:
   contents: read
 jobs:
   ci:
-    # The runner has rustup, Python and containerd.
+    # The runner has rustup and containerd.
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
+      - uses: actions/setup-python@v6
+        with: { python-version-file: .python-version }
       - uses: actions/setup-go@v6
         with: { go-version-file: tests/kubernetes/go/newest/go.mod, cache: false }
       # Only main writes the cache, so that a pull request cannot change what others build from.

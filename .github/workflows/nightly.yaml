@@ -28,6 +28,8 @@ jobs:
       # Some parts build earlier releases.
       - uses: actions/checkout@v5
         with: { persist-credentials: false, fetch-depth: 0 }
+      - uses: actions/setup-python@v6
+        with: { python-version-file: .python-version }
       - uses: actions/setup-go@v6
         with: { go-version-file: tests/kubernetes/go/newest/go.mod, cache: false }
       - uses: mamba-org/setup-micromamba@v2

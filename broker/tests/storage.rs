@@ -11,7 +11,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader, StorageError};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 use tombolo_broker::shell::raft::log_store::{Closed, LogStore, OpenError};
 use tombolo_broker::shell::raft::state_machine::StateMachine;

@@ -61,8 +61,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// With transparent huge pages, a heap of 4 MiB takes 20. Memory that is used before this call keeps them,
-/// unless the program was built with `.cargo/config.toml`.
+/// With transparent huge pages, a heap of 4 MiB takes 20.
 #[cfg(target_os = "linux")]
 fn disable_huge_pages() {
     // A kernel that does not know this setting answers EINVAL. The user can do nothing about that.

@@ -3,6 +3,8 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use rand::RngExt;
+
 use crate::service::{Srv, TTL_VIRTUAL};
 use crate::zone::{Lookup, Zone};
 

@@ -280,7 +280,11 @@ mod tests {
         let name = parse_name("checkout.shop.svc.clusterset.local").expect("a name");
         let records = vec![
             Record::from_rdata(name.clone(), 5, RData::A(A::new(127, 11, 64, 1))),
-            Record::from_rdata(name, 5, RData::TXT(TXT::new(vec!["1.0.0".into()]))),
+            Record::from_rdata(
+                name,
+                5,
+                RData::TXT(TXT::try_new([*b"1.0.0"].into_iter()).unwrap()),
+            ),
         ];
         assert_eq!(
             text(&items(ResponseCode::NoError, records)),

@@ -65,6 +65,7 @@ fn a_file_is_read_as_people_save_it() {
         format!("\u{feff}{EXAMPLE}").into_bytes(),
         EXAMPLE.replace('\n', "\r\n").into_bytes(),
         format!("---\n{EXAMPLE}---\n").into_bytes(),
+        EXAMPLE.replace("200", "\"200\"").into_bytes(),
         utf_16.flat_map(u16::to_le_bytes).collect(),
     ];
 

@@ -48,8 +48,8 @@ impl ProxySettings {
             entry => (entry.strip_suffix(&port).unwrap_or(entry)).trim_matches(['*', '[', ']']),
         });
         let exceptions = entries.collect::<Vec<_>>().join(",");
-        let matcher = Matcher::builder().https("any-proxy").no(exceptions).build();
-        matcher.intercept(server).is_none()
+        let matcher = Matcher::builder().https("any-proxy").no(exceptions);
+        matcher.build_lossy().intercept(server).is_none()
     }
 }
 

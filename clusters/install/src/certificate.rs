@@ -9,7 +9,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Secret;
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
-    date_time_ymd,
+    PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use tombolo_clusterset::mesh::MESH_SERVICE;
 
@@ -55,7 +55,7 @@ impl WebhookCertificate {
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Go accepts no server without it.
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         Ok(Self {
             certificate: parameters.self_signed(&key)?.pem(),
             key: key.serialize_pem(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::Snapshot;

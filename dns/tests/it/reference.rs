@@ -75,9 +75,9 @@ fn fill(reply: &mut Message, owner: &Name, set: RecordSet<'_>, zone: &Zone) {
                 }
             }
         }
-        RecordSet::Version => reply
-            .answers
-            .push(record(RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()])))),
+        RecordSet::Version => reply.answers.push(record(RData::TXT(
+            TXT::try_new([SCHEMA_VERSION.as_bytes()].into_iter()).unwrap(),
+        ))),
         RecordSet::AnyRefusal => {
             let data = HINFO::from_bytes(Box::from(*b"RFC8482"), Box::default());
             reply.answers.push(record(RData::HINFO(data)));

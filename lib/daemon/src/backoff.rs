@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::{Rng, RngExt};
 
 /// Default first delay: about one round trip between regions, so that a single lost packet costs little.
 pub const BASE: Duration = Duration::from_millis(100);

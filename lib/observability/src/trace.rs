@@ -2,7 +2,7 @@
 //!
 //! A request leaves with the formats in which it came. The caller's decision about sampling stays in force.
 
-use rand::Rng;
+use rand::{Rng, RngExt};
 use tombolo_traffic::Request;
 use tombolo_traffic::model::Share;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::{Rng, RngExt};
 use tokio::time::Instant;
 use tombolo_clusterset::operations::drill::{FaultTally, FaultedRequest, HttpFault};
 use tombolo_clusterset::{DrillId, ServiceKey};

@@ -211,7 +211,6 @@ impl Gateway {
         opening: Box<Opening>,
     ) -> Option<Box<RefusalProbe>> {
         let upstream = &self.upstream;
-        let process = &self.upstream.process;
         let (direction, limit) = match opening.destination {
             Destination::Import { .. } => (Direction::Outbound, &self.clients),
             Destination::Export => (Direction::Inbound, &self.peers),
@@ -232,8 +231,8 @@ impl Gateway {
         let mut caller = self.identify_caller(&client, address);
 
         // Subscribed before the rules are asked, so that no change is missed.
-        let changes = process.changes.subscribe();
-        let permit = Permit::new(process, limit, client.source(address));
+        let changes = upstream.process.changes.subscribe();
+        let permit = Permit::new(&upstream.process, limit, client.source(address));
         let retirement = match (&client, &opening.target.endpoint) {
             (Client::Tunnel(flow), Some(_)) if direction == Direction::Inbound => Some(Box::pin(
                 self.retire_when_outdated(flow.path(), flow.header().payload, &id, opening.target.clone()),
@@ -307,14 +306,16 @@ impl Gateway {
                     Box::pin(flow.serve(upstream, &id, address, &mut record, revoked)).right_future()
                 }
             } => end,
-            () = when_woken(process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
+            () = when_woken(upstream.process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
             Some(()) = OptionFuture::from(retirement.map(when_woken)) => Ok(End::Completed),
         };
 
         if let (Direction::Inbound, Err(error)) = (direction, &end)
             && error.kind == ErrorKind::NotConnected
         {
-            self.refusing.lock().on_failure(&id, &error.detail, process.now());
+            self.refusing
+                .lock()
+                .on_failure(&id, &error.detail, upstream.process.now());
         }
         self.end(record, end, kept.0)
     }

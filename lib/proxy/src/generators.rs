@@ -1,10 +1,11 @@
 //! Random numbers for each worker, so that requests on different threads share no lock.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use rand::RngCore;
 use rand::rngs::StdRng;
+use rand::{Rng, TryRng};
 use tombolo_daemon::Seams;
 
 /// The most workers of a process by default. Further ones share generators.
@@ -20,7 +21,7 @@ impl Generators {
     }
 
     /// The generator of this thread. It is locked only while it draws a number.
-    pub(crate) fn of_thread(&self) -> impl RngCore + '_ {
+    pub(crate) fn of_thread(&self) -> impl Rng + '_ {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local! {
             static PLACE: usize = THREADS.fetch_add(1, Ordering::Relaxed) % GENERATORS;
@@ -32,16 +33,18 @@ impl Generators {
 
 struct Generator<'g>(&'g Mutex<StdRng>);
 
-impl RngCore for Generator<'_> {
-    fn next_u32(&mut self) -> u32 {
-        self.0.lock().next_u32()
+impl TryRng for Generator<'_> {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        self.0.lock().try_next_u32()
     }
 
-    fn next_u64(&mut self) -> u64 {
-        self.0.lock().next_u64()
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        self.0.lock().try_next_u64()
     }
 
-    fn fill_bytes(&mut self, bytes: &mut [u8]) {
-        self.0.lock().fill_bytes(bytes);
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+        self.0.lock().try_fill_bytes(bytes)
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use rand::RngCore;
+use rand::Rng;
 use tombolo_clusterset::{ClusterId, Locality, Snapshot};
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::seam::clock::unix_ms;
@@ -74,7 +74,7 @@ impl Process {
     }
 
     /// The random numbers of this thread.
-    pub(crate) fn rng(&self) -> impl RngCore + '_ {
+    pub(crate) fn rng(&self) -> impl Rng + '_ {
         self.generators.of_thread()
     }
 }

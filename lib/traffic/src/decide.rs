@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use rand::RngExt;
+
 use crate::model::{Action, Backend, BackendKind, DirectResponse, Redirect, Rule};
 use crate::path::normalized;
 use crate::request::Request;

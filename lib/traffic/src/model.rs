@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::RngExt;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::model::snapshot::Scope;
 

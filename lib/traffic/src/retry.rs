@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::{Rng, RngExt};
 use tombolo_clusterset::model::call_result::CallEnd;
 
 use crate::model::{Retry, RetryOn};

@@ -123,7 +123,7 @@ pub(crate) fn forge(
         ExtendedKeyUsagePurpose::ServerAuth,
     ];
     change(&mut params);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let issuer_key = KeyPair::try_from(issuer_key).unwrap();
     let issuer = Issuer::from_ca_cert_der(issuer, issuer_key).unwrap();
     let cert = params.signed_by(&key, &issuer).unwrap();

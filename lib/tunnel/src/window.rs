@@ -111,7 +111,7 @@ impl Budget {
     fn reserve(&self, bytes: u32) -> bool {
         let add = |used: usize| Some(used + bytes as usize).filter(|sum| *sum <= self.limit);
         self.used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .is_ok()
     }
 
@@ -236,7 +236,7 @@ impl SendCredit {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

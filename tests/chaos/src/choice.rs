@@ -1,6 +1,6 @@
 //! Random choices of the generated tests.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 pub(crate) fn one_of<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {

@@ -3,7 +3,7 @@ module tombolo.test/gateway-api
 go 1.27.0
 
 require (
-	google.golang.org/grpc v1.84.0
+	google.golang.org/grpc v1.86.0
 	sigs.k8s.io/gateway-api-conformance-images v0.2.0
 	sigs.k8s.io/gateway-api/conformance v1.7.0
 )

@@ -1,6 +1,6 @@
 module tombolo.test/conformance
 
-go 1.26.0
+go 1.27.0
 
 require sigs.k8s.io/mcs-api/conformance v0.5.2
 
@@ -52,12 +52,12 @@ require (
 	gopkg.in/evanphx/json-patch.v4 v4.13.0 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
 	gopkg.in/yaml.v3 v3.0.1 // indirect
-	k8s.io/api v0.37.2 // indirect
-	k8s.io/apimachinery v0.37.2 // indirect
+	k8s.io/api v0.37.3 // indirect
+	k8s.io/apimachinery v0.37.3 // indirect
 	k8s.io/client-go v0.37.2 // indirect
 	k8s.io/klog/v2 v2.140.0 // indirect
 	k8s.io/kube-openapi v0.0.0-20260721132016-d427ff9ee9ad // indirect
-	k8s.io/streaming v0.37.1 // indirect
+	k8s.io/streaming v0.37.3 // indirect
 	k8s.io/utils v0.0.0-20260626114624-be93311217bd // indirect
 	sigs.k8s.io/json v0.0.0-20250730193827-2d320260d730 // indirect
 	sigs.k8s.io/mcs-api v0.5.2 // indirect
@@ -68,10 +68,10 @@ require (
 
 tool github.com/onsi/ginkgo/v2/ginkgo
 
-replace k8s.io/api => k8s.io/api v0.37.1
+replace k8s.io/api => k8s.io/api v0.37.3
 
-replace k8s.io/apimachinery => k8s.io/apimachinery v0.37.1
+replace k8s.io/apimachinery => k8s.io/apimachinery v0.37.3
 
-replace k8s.io/client-go => k8s.io/client-go v0.37.1
+replace k8s.io/client-go => k8s.io/client-go v0.37.3
 
-replace k8s.io/streaming => k8s.io/streaming v0.37.1
+replace k8s.io/streaming => k8s.io/streaming v0.37.3

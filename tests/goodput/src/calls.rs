@@ -3,7 +3,7 @@
 use std::f64::consts::TAU;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 use crate::scenario::{Calls, HOME, Scenario};
 

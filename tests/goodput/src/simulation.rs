@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 
 use self::proxy::{Proxy, Refusals};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose, SanType, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
 };
 
 /// A certificate or a key in PEM format, and its file.
@@ -61,7 +61,7 @@ impl Authority {
         let mut params = with_subject("kubernetes-ca", None);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
+        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)?;
         let own = Identity {
             certificate: Pem::write(folder.join("ca.crt"), issuer.pem())?,
             key: Pem::write(folder.join("ca.key"), issuer.key().serialize_pem())?,
@@ -105,7 +105,7 @@ impl Authority {
     /// # Errors
     /// If its files cannot be written.
     pub(crate) fn key_pair(&self, file: &str) -> Result<(Pem, Pem)> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         Ok((
             Pem::write(self.folder.join(format!("{file}.key")), key.serialize_pem())?,
             Pem::write(self.folder.join(format!("{file}.pub")), key.public_key_pem())?,
@@ -113,7 +113,7 @@ impl Authority {
     }
 
     fn issue(&self, file: &str, params: &CertificateParams) -> Result<Identity> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(Identity {
             certificate: Pem::write(self.folder.join(format!("{file}.crt")), certificate.pem())?,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use tombolo_trust::CLOCK_SKEW_MAX;
 
 use crate::net::Node;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
 use tombolo_clusterset::model::export::SessionAffinity;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use tombolo_broker::command::{
     Batch, BrokerAddresses, ClusterChange, Command, Description, Issued, Join, Reply, RootRecord,
 };

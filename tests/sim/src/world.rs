@@ -5,7 +5,7 @@ mod standby;
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::agent::{Agent, site};
 use crate::broker::Broker;

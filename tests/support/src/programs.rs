@@ -59,10 +59,14 @@ pub fn binary() -> PathBuf {
         Some(chosen) => repository().join(chosen),
         None => {
             let own = std::env::current_exe().expect("this program has a path");
-            let folder = own.parent().expect("it is in a folder");
-            // Tests are in the subfolder `deps`.
-            let folder = folder.ancestors().find(|folder| !folder.ends_with("deps"));
-            folder.expect("`deps` is in a folder").join("tombolo")
+            // A program is in the folder of its profile, and a test in `build/PACKAGE/HASH/out` of that folder.
+            let depth = if own.parent().is_some_and(|folder| folder.ends_with("out")) {
+                5
+            } else {
+                1
+            };
+            let profile = own.ancestors().nth(depth).expect("cargo has built it");
+            profile.join("tombolo")
         }
     };
 

@@ -154,8 +154,8 @@ impl LogStore {
         vote: &Vote,
     ) -> Result<(), OpenError> {
         let mut writer = Writer::open(directory, disk).await?;
-        let purge = Write::Purge(last.index, postcard::to_stdvec(last).map_err(io::Error::other)?);
-        let vote = Write::Vote(postcard::to_stdvec(vote).map_err(io::Error::other)?);
+        let purge = Write::Purge(last.index, postcard::to_vec(last).map_err(io::Error::other)?);
+        let vote = Write::Vote(postcard::to_vec(vote).map_err(io::Error::other)?);
         execute(&mut writer, purge).await?;
         Ok(execute(&mut writer, vote).await?)
     }
@@ -387,7 +387,7 @@ fn task_gone() -> io::Error {
 }
 
 fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    postcard::to_stdvec(value).map_err(io::Error::other)
+    postcard::to_vec(value).map_err(io::Error::other)
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

@@ -1,7 +1,10 @@
 //! The bodies of Raft messages, in postcard. All releases read them: later fields follow the earlier ones, and a reader ignores
 //! what it does not know. Errors are gRPC statuses.
 
+use std::convert::Infallible;
+
 use openraft::raft::{AppendError, AppendResult, ConflictHint, VoteRequest};
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tombolo_wire::v1;
@@ -17,7 +20,10 @@ pub enum BodyError {
     Format(u32),
     /// The bytes are not a valid message.
     #[error("the Raft message does not decode: {0}")]
-    Malformed(#[from] postcard::Error),
+    Malformed(#[from] DeserializerError<UnexpectedEnd, Infallible>),
+    /// The value has a part that the format cannot hold.
+    #[error("the Raft message does not encode: {0}")]
+    Unencodable(#[from] SerializerError<Infallible, Infallible>),
     /// The reply has an error. Only brokers before 0.4 send one.
     #[error("the other broker's Raft has stopped; see its log")]
     Stopped,
@@ -52,7 +58,7 @@ enum AppendReply {
 pub fn pack<T: Serialize>(body: &T) -> Result<v1::RaftMessage, BodyError> {
     Ok(v1::RaftMessage {
         format: RAFT_FORMAT,
-        body: postcard::to_stdvec(body)?.into(),
+        body: postcard::to_vec(body)?.into(),
         reads_format: FORMAT,
         ..Default::default()
     })

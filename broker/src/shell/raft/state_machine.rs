@@ -264,7 +264,7 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     pub(crate) async fn write(&self, meta: &SnapshotMeta, body: &Bytes) -> io::Result<()> {
-        let head = postcard::to_stdvec(meta).map_err(io::Error::other)?;
+        let head = postcard::to_vec(meta).map_err(io::Error::other)?;
         let body = body.clone();
         let sealing = self
             .disk

@@ -237,7 +237,7 @@ impl Kubernetes {
     /// Lets the agent check that pods of the cluster can resolve `clusterset.local`, unless the configuration disables it.
     #[must_use]
     pub fn with_resolver(mut self, resolver: Resolver) -> Self {
-        self.resolver = Some(resolver).filter(|_| self.section.check_dns);
+        self.resolver = self.section.check_dns.then_some(resolver);
         self
     }
 }

@@ -1,6 +1,6 @@
 //! The stored state of the clusterset, and replicas that start without a broker.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tombolo_bed::Options;
 use tombolo_discovery::shell::platform::StateStore;
 use tombolo_discovery::stored_state::{StateVersion, StoredState};

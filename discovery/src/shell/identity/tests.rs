@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tombolo_daemon::seam::clock::{Clock, ManualClock};
 use tombolo_trust::Root;
 use tombolo_trust::issue::{INTERMEDIATE_TTL, LEAF_TTL};

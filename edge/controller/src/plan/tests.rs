@@ -185,7 +185,7 @@ fn rollouts_can_wait_for_a_slow_load_balancer() {
     cluster.put(
         kinds::CONFIG_MAP,
         "shop/settings",
-        "{data: {parameters: '{stopDelaySeconds: 120, minReadySeconds: 180}'}}",
+        "{data: {parameters: '{stopDelaySeconds: 120, minReadySeconds: \"180\", tolerations: null}'}}",
     );
     cluster.gateway("infrastructure: {parametersRef: {group: '', kind: ConfigMap, name: settings}}");
     cluster.settle();

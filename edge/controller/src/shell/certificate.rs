@@ -6,6 +6,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
@@ -51,11 +52,9 @@ pub(super) async fn shared(
 
 /// The certificate is valid until the year 4096.
 fn new_secret() -> Result<Secret, rcgen::Error> {
-    let made = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
-    let entries = [
-        (CERTIFICATE, made.cert.pem()),
-        (KEY, made.signing_key.serialize_pem()),
-    ];
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let certificate = CertificateParams::new([SERVER_NAME.to_owned()])?.self_signed(&key)?;
+    let entries = [(CERTIFICATE, certificate.pem()), (KEY, key.serialize_pem())];
     Ok(Secret {
         metadata: ObjectMeta {
             name: Some(EDGE_CONTROLLER.to_owned()),

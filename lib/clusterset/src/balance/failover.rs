@@ -28,7 +28,7 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::{Rng, RngExt};
 
 use super::places::Place;
 use crate::model::call_result::{CallEnd, CallResult};

@@ -1,6 +1,6 @@
 //! The clusters of a plan among which calls may [fail over](super::failover).
 
-use rand::Rng;
+use rand::{Rng, RngExt};
 
 use crate::balance::select::{Located, Rank, Signals, Tier, nearest_first};
 use crate::model::locality::Locality;

@@ -4,7 +4,6 @@ mod seeded;
 
 use std::fmt::Debug;
 
-use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 pub use seeded::SeededEntropy;
@@ -27,6 +26,6 @@ pub struct HostEntropy;
 )]
 impl Entropy for HostEntropy {
     fn rng(&self) -> StdRng {
-        StdRng::from_os_rng()
+        rand::make_rng()
     }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use ipnet::IpNet;
-use rand::Rng;
+use rand::{Rng, RngExt};
 use tombolo_edge_rules::{client_address, is_trusted};
 use tombolo_traffic::Request;
 use tombolo_traffic::path::normalized;

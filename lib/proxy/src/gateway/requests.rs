@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::sync::{RwLock, oneshot};
 use tokio::time::sleep;
 use tombolo_clusterset::{ClusterId, Lease};

@@ -47,7 +47,7 @@ impl ReadCount {
 pub(crate) struct Replay<'r> {
     read: &'r ReadCount,
     /// Most bodies have one part.
-    data: SmallVec<[Bytes; 1]>,
+    data: SmallVec<Bytes, 1>,
     trailers: Option<Headers>,
     is_over: bool,
     /// Whether a body that stalls is an error.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use tombolo_clusterset::mesh::edges::Security;
 use tombolo_traffic::Request;
 use tombolo_traffic::model::{

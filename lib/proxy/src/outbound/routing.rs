@@ -174,7 +174,7 @@ impl<'r> Router<'r> {
         record.labels.service = Some(entry.service.clone());
 
         let id = PortId::tcp(Scope::Cluster, host, to.port());
-        let called = Some(to).filter(|_| !matches!(listing.evidence, Evidence::NameElsewhere(_)));
+        let called = (!matches!(listing.evidence, Evidence::NameElsewhere(_))).then_some(to);
         if follows_routes && listing.entry.has_requests() {
             return self.route_to_port(head, &id, called, record);
         }

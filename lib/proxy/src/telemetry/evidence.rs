@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::model::steering::DrainStep;
 use tombolo_clusterset::operations::caller_reports::CallerReport;

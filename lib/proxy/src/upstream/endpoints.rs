@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use rand::Rng;
 use rand::seq::IteratorRandom;
+use rand::{Rng, RngExt};
 use tombolo_clusterset::balance::choice::{self, Call, Reason};
 use tombolo_clusterset::balance::dispatch::PENDING_MAX;
 use tombolo_clusterset::balance::load::{Load, least_latency, two_random};

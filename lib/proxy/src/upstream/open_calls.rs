@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{sleep, timeout};
 use tombolo_clusterset::Snapshot;
 use tombolo_clusterset::model::own_name::followed_import;

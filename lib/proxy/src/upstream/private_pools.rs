@@ -13,7 +13,7 @@ use super::pool::{Demand, Pool};
 
 /// The endpoints own the pools, so a pod that goes loses its connections. Most clients have one pool.
 #[derive(Debug, Default)]
-pub(crate) struct PrivatePools(Mutex<SmallVec<[Entry; 1]>>);
+pub(crate) struct PrivatePools(Mutex<SmallVec<Entry, 1>>);
 
 #[derive(Debug)]
 struct Entry {
@@ -52,7 +52,7 @@ impl PrivatePools {
     }
 
     /// The pods to which the client has a connection, each with the requests that it runs there. The oldest comes first.
-    pub(crate) fn kept(&self, demand: Demand<'_>) -> SmallVec<[(Arc<Endpoint>, u32); 2]> {
+    pub(crate) fn kept(&self, demand: Demand<'_>) -> SmallVec<(Arc<Endpoint>, u32), 2> {
         let kept = |entry: &Entry| {
             Some((
                 entry.endpoint.upgrade()?,

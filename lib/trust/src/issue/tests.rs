@@ -119,7 +119,7 @@ fn issuers_only_sign_their_own_ids() {
 fn only_the_key_of_a_signing_request_is_used() {
     let root = new_root();
     let west = Cluster::new(&root, "west");
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new(vec!["east.example".to_owned()]).unwrap();
     let east = id(root.trust_domain(), "/cluster/east/role/gateway");
     params.subject_alt_names.push(uri(&east).unwrap());

@@ -265,6 +265,6 @@ async fn connections_closed_by_their_first_packet_count_until_quinn_drops_them()
 }
 
 fn client_config(tls: Arc<rustls::ClientConfig>) -> quinn::ClientConfig {
-    let random = rand::Rng::random(&mut tombolo_daemon::Seams::host().entropy.rng());
+    let random = rand::RngExt::random(&mut tombolo_daemon::Seams::host().entropy.rng());
     quic::client_config(tls, FlowControl::Credit, &Limits::default(), random).unwrap()
 }

@@ -193,9 +193,7 @@ impl seam::disk::Disk for Disk {
 
     fn write_atomic<'a>(&'a self, path: &'a Path, bytes: Vec<u8>) -> BoxFuture<'a, io::Result<()>> {
         let left = |panics: u32| panics.checked_sub(1);
-        let panics = self
-            .panics
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, left);
+        let panics = self.panics.try_update(Ordering::Relaxed, Ordering::Relaxed, left);
         assert!(panics.is_err(), "requested by the test");
         if self.stuck.load(Ordering::Relaxed) {
             return Box::pin(std::future::pending());

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::Request;
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -92,12 +93,13 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn new() -> Result<Self> {
-        let made = rcgen::generate_simple_self_signed(["backend".to_owned()])?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let certificate = CertificateParams::new(["backend".to_owned()])?.self_signed(&key)?;
         let mut roots = RootCertStore::empty();
-        roots.add(made.cert.der().clone())?;
+        roots.add(certificate.der().clone())?;
         Ok(Self {
-            chain: made.cert.pem(),
-            key: made.signing_key.serialize_pem(),
+            chain: certificate.pem(),
+            key: key.serialize_pem(),
             client: ClientConfig::builder_with_provider(default_provider().into())
                 .with_safe_default_protocol_versions()?
                 .with_root_certificates(roots)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tombolo_lab::fleet::{Id, Role};
 use tombolo_lab::pair::{CALLER, Gateways, SERVER, Way};
 use tombolo_lab::wide_area::{Link, Node};

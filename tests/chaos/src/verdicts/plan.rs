@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tombolo_lab::wide_area::{AKS, EKS, GKE, Node};
 
 use crate::choice::one_of;
@@ -137,13 +137,14 @@ impl Plan {
             &[Restriction::Canary, Restriction::Canary, Restriction::Grant],
         );
         let is_possible = operation != Undrain && (plan.is_http || restriction == Restriction::Grant);
-        plan.restriction = Some(restriction).filter(|_| rng.random_bool(0.25) && is_possible);
+        plan.restriction = (rng.random_bool(0.25) && is_possible).then_some(restriction);
 
         let mut breakages = Vec::from([403, 404, 429, 500, 503].map(Breakage::Status));
         breakages.extend([Breakage::Silence, Breakage::Stop]);
         breakages.extend(plan.is_meshed.then_some(Breakage::Denial));
         breakages.extend((plan.is_meshed && plan.is_http).then_some(Breakage::Limit));
-        plan.breakage = Some(one_of(rng, &breakages)).filter(|_| rng.random_bool(0.6));
+        let breakage = one_of(rng, &breakages);
+        plan.breakage = rng.random_bool(0.6).then_some(breakage);
 
         if plan.breakage.is_none() && plan.restriction.is_none() {
             match rng.random_range(0..3) {

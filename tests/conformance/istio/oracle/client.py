@@ -119,7 +119,7 @@ def send_https(way: Way, request: Request, identifier: str) -> Response:
             assert isinstance(connection, ssl.SSLSocket)
             handshake = certificates.negotiated(connection)
             response = send_http1(connection, request, identifier)
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return Response()
 
     return replace(response, handshake=handshake) if response.status else response

@@ -53,7 +53,7 @@ class Envoy:
         """A test connection to a listener would take the turn of an endpoint."""
         try:
             self.settle()
-        except (urllib.error.URLError, ConnectionError):
+        except urllib.error.URLError, ConnectionError:
             return False
         return True
 

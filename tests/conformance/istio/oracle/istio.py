@@ -36,7 +36,7 @@ class Question:
     revokes: bool = True
 
     @staticmethod
-    def of(case: Case) -> "Question":
+    def of(case: Case) -> Question:
         return Question(case["side"], case["objects"], case.get("proxies", 0))
 
     def mesh(self) -> Json:
@@ -69,10 +69,10 @@ class Answer:
         """Whether a policy has answered the request."""
         return self.refuses_token or self.details.startswith(("rbac", "ext_authz"))
 
-    def edited(self, edit: Callable[[Outcome], Outcome]) -> "Answer":
+    def edited(self, edit: Callable[[Outcome], Outcome]) -> Answer:
         return replace(self, outcomes=[edit(outcome) for outcome in self.outcomes])
 
-    def with_fields_of(self, other: "Answer", *prefixes: str) -> "Answer":
+    def with_fields_of(self, other: Answer, *prefixes: str) -> Answer:
         """Takes the fields whose names begin with one of `prefixes` from another answer."""
         taken = {name: value for name, value in other.outcomes[0].items() if name.startswith(prefixes)}
         return self.edited(lambda own: {name: own[name] for name in own if not name.startswith(prefixes)} | taken)
@@ -91,7 +91,7 @@ class Istio:
         self.callers = {namespace: self.issue(namespace) for namespace in world.ACCOUNTS}
         (folder / "trusted.pem").write_text("".join((folder / f"{name}.pem").read_text() for name in self.callers))
 
-    def __enter__(self) -> "Istio":
+    def __enter__(self) -> Istio:
         return self
 
     def __exit__(self, *_: object) -> None:

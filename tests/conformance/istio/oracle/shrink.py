@@ -3,9 +3,7 @@
 import copy
 import itertools
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 # Without these fields, a value would be no object or request at all.
 KEPT = ("kind", "spec", "hosts", "host", "key", "form", "jwks")
@@ -26,7 +24,7 @@ def smaller(value: Any) -> Iterator[Any]:
             yield less
 
 
-def shrink(value: T, holds: Callable[[T], bool]) -> T:
+def shrink[T](value: T, holds: Callable[[T], bool]) -> T:
     """A value for which `holds` is true, and from which no part can be removed."""
     at, first = 0, value
     while (less := next(itertools.islice(smaller(value), at, None), None)) is not None:

@@ -63,7 +63,7 @@ class Tombolo:
         # Where the sidecar of a namespace listens for a service.
         self.listeners: dict[tuple[str, str], str] = {}
 
-    def __enter__(self) -> "Tombolo":
+    def __enter__(self) -> Tombolo:
         self.manifests.mkdir(parents=True)
         (self.manifests.parent / "cluster.toml").write_text(CONFIGURATION)
         started = self.run("up", "--detach", "--brokers", "1", "--clusters", "clusters")

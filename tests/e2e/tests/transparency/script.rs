@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Unread streams of one client. Together they hold more than the usual window of a connection.
 const UNREAD_STREAMS: usize = 6;

@@ -2,7 +2,6 @@
 //!
 //! Each seed is one typical or unusual input, from which the fuzzer starts. Run this after a message or a target has
 //! changed: `cargo run -p tombolo-fuzz --example seeds`.
-#![expect(clippy::unwrap_used, reason = "a tool of the tests fails by panicking")]
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Derives a scenario from a seed.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Calls, Clients, Failure, Family, HOME, Policy, Receivers, Scenario, Servers, Times, Way};
 

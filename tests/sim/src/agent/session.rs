@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use tombolo_discovery::publish::{Grant, request};
 use tombolo_discovery::renewal::{RenewalAction, Renewals};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use tombolo_broker::command::Description;
 use tombolo_clusterset::{ClusterId, Readiness, ServiceKey};
 

@@ -5,7 +5,7 @@ mod deployment;
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use tombolo_clusterset::operations::scaling::RELEASE_AFTER;
 
 use self::deployment::Deployment;

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use rand::RngExt;
+
 use super::{Candidate, Rank, SHARE_ALL, Tier};
 use crate::balance::affinity;
 use crate::model::name::ClusterId;

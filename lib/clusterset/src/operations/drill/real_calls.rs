@@ -146,7 +146,7 @@ pub fn harm_so_far(
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::super::{DrillKind, Phase};
     use super::*;

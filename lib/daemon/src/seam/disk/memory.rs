@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::{Rng, RngExt};
 
 use super::steps::{self, Steps};
 use super::{Disk, RandomAccess, Work};

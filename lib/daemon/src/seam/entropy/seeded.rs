@@ -29,7 +29,7 @@ impl Entropy for SeededEntropy {
 
 #[cfg(test)]
 mod tests {
-    use rand::Rng;
+    use rand::RngExt;
 
     use super::*;
 

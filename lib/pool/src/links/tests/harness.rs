@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tombolo_clusterset::{ClusterId, LinkProfile, LinkState};
 use tombolo_test_support::fixtures::cluster;
 use tombolo_tunnel::liveness::{Loss, RESET_AFTER};

@@ -176,7 +176,7 @@ impl<'d> Dial<'d> {
         let route = Route {
             subset: target.subset().cloned(),
             stays_in_cluster: self.stays_in_cluster,
-            version: Some(target.version).filter(|_| target.tls.is_none()),
+            version: target.tls.is_none().then_some(target.version),
             payload: match (&target.tls, target.version) {
                 (Some(_), _) => Payload::Bytes,
                 (None, Version::Http1) => Payload::Http1,

@@ -21,7 +21,7 @@ pub(super) struct Tries {
     /// The purpose of the present one.
     pub(super) purpose: Purpose,
     /// Their endpoints. Most requests try one.
-    pub(super) visited: SmallVec<[Arc<Endpoint>; 2]>,
+    pub(super) visited: SmallVec<Arc<Endpoint>, 2>,
     /// The clusters that have refused the present one at their limit.
     pub(super) refused: Vec<ClusterId>,
     /// The cluster that the plan had drawn for the present one, if results have moved it.

@@ -2,7 +2,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tombolo_clusterset::mesh::node_mode::{NODE, NamespaceState, Versions, is_requested};
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
 

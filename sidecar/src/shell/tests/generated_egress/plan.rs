@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tombolo_traffic::Kind;
 
@@ -320,7 +320,7 @@ impl Entry {
             ports,
             has_gateway: rng.random_bool(if hosts == Hosts::Range { 0.2 } else { 0.5 }),
             has_tls: hosts != Hosts::Range && rng.random(),
-            endpoint: Some(endpoint).filter(|_| hosts != Hosts::Range && rng.random_bool(0.2)),
+            endpoint: (hosts != Hosts::Range && rng.random_bool(0.2)).then_some(endpoint),
         };
         (rng.random_bool(0.6) && !entry.ports.is_empty()).then_some(entry)
     }

@@ -21,7 +21,7 @@ class Token:
     location: Literal["authorization", "x-token", "query", "cookie"]
     text: str
 
-    def forged(self) -> "Token":
+    def forged(self) -> Token:
         return replace(self, text=NAME.sub("<forged>", self.text))
 
 

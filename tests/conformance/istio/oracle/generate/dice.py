@@ -20,7 +20,7 @@ class Dice(random.Random):
         """Each field has its probability and its value."""
         return {name: value for name, (probability, value) in fields.items() if self.chance(probability)}
 
-    def several(self, make: Callable[["Dice"], Any], *counts: int) -> list[Any]:
+    def several(self, make: Callable[[Dice], Any], *counts: int) -> list[Any]:
         return [make(self) for _ in range(self.choice(counts))]
 
     def text_match(self, exact: list[str], prefix: list[str], regex: list[str]) -> Json:

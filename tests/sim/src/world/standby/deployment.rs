@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tombolo_clusterset::operations::scaling::{
     Autoscaler, Floor, Losses, Memory, Range, Request, ScaleTarget, Situation, Workload, Write,

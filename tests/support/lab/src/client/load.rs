@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use tombolo_goodput::calls::{Call, exponential, normal};
 
 /// A call that is due.

@@ -39,7 +39,15 @@ impl Lab {
 
     pub(super) fn build_preload(&self) -> Result<()> {
         let library = self.layout.root.join(PRELOAD);
-        let options = ["-shared", "-fPIC", "-xc", "-", "-o", &library.to_string_lossy()];
+        let options = [
+            "-std=gnu23",
+            "-shared",
+            "-fPIC",
+            "-xc",
+            "-",
+            "-o",
+            &library.to_string_lossy(),
+        ];
 
         command::with_input("cc", &options, include_str!("../preload.c")).map(drop)
     }

@@ -18,7 +18,7 @@ use hyper::service::service_fn;
 use hyper::{HeaderMap, Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
-use rand::Rng;
+use rand::RngExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 use tombolo_goodput::pods::Job;

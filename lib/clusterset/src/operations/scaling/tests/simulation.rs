@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::{ProptestConfig, any, proptest};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::fixtures::{World, id, sized};
