@@ -11,7 +11,7 @@ SEEDS ?= 50
 SIM_PROFILE ?= dev
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release
-PROGRAM = $(TARGET)/dist-build/tombolo-$(ARCH)
+PROGRAM = $(TARGET)/dist-build/$(ARCH)/tombolo
 # The binary that the tests start: for CI the one that they are built with anyway, for `make nightly` that of users.
 export TOMBOLO_BIN ?= $(TARGET)/debug/tombolo
 # Go downloads a newer toolchain for the modules that need one, as it downloads their dependencies.

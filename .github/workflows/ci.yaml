@@ -9,7 +9,7 @@ permissions:
 jobs:
   ci:
     # The runner has rustup and containerd.
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5

@@ -8,7 +8,7 @@ permissions:
   contents: read
 jobs:
   groups:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     outputs:
       names: ${{ steps.list.outputs.names }}
     steps:
@@ -22,7 +22,7 @@ jobs:
       fail-fast: false
       matrix:
         name: ${{ fromJSON(needs.groups.outputs.names) }}
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 360
     steps:
       # Some parts build earlier releases.
@@ -40,7 +40,7 @@ jobs:
           GROUP: ${{ matrix.name }}
   kind:
     # The runner has Docker, kind and kubectl.
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 160
     steps:
       - uses: actions/checkout@v5
