@@ -38,7 +38,7 @@ priorityClassName: tombolo
 podLabels: {}
 podAnnotations: {}
 
-# Local endpoints before those of other clusters where kube-proxy decides. false: spread evenly over all.
+# Local endpoints before those of other clusters where kube-proxy decides. false: kube-proxy spreads over local pods and gateway pods.
 localFirst: true
 # Whether the agent may create and delete ServiceExports, for namespaces with the label tombolo.io/failover.
 writeExports: true

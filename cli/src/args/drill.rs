@@ -82,7 +82,7 @@ pub(crate) struct DrillRun {
     /// The service to call during the drill
     #[arg(long, value_name = "NAMESPACE/NAME", required_unless_present = "namespace")]
     pub(crate) service: Option<ServiceKey>,
-    /// With --scheduled: take the services of this namespace in turn, if they have an HTTP or gRPC port
+    /// With --scheduled: take the services of this namespace in turn, if they have an HTTP or gRPC port; service-down omits headless ones
     #[arg(long, requires = "scheduled", conflicts_with_all = ["service", "port"])]
     pub(crate) namespace: Option<Namespace>,
     /// Run unattended: ask nothing, skip the drill if it is unsafe or has failed before, and stop it on harm

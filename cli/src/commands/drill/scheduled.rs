@@ -60,6 +60,10 @@ pub(super) fn choose(
     };
     let (subject, name) = match (&args.service, &args.namespace) {
         (Some(service), _) => (Subject::Service(service), service.to_string()),
+        (None, Some(namespace)) if kind.properties().stops_service => (
+            Subject::Namespace(namespace),
+            format!("a non-headless HTTP or gRPC service in {namespace}"),
+        ),
         (None, Some(namespace)) => (
             Subject::Namespace(namespace),
             format!("an HTTP or gRPC service in {namespace}"),
