@@ -151,7 +151,7 @@ fn port_lines(port: &Port, has_moves: bool) -> Vec<String> {
             rank => rank,
         };
         lines.push(match port.listener_failure {
-            None if has_moves => {
+            None if has_moves && !port.tries.is_empty() => {
                 format!("  {rank}: planned {share:.0}% of new flows, but calls move, as said above")
             }
             None => format!("  {rank}: {share:.0}% of new flows"),
@@ -198,6 +198,16 @@ fn port_lines(port: &Port, has_moves: bool) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn calls_move_only_on_a_port_with_requests() {
+        let mut port = super::super::tests::explained().ports.remove(0);
+        let says_so = |port: &super::Port| super::port_lines(port, true).concat().contains("calls move");
+        assert!(says_so(&port));
+
+        port.tries.clear();
+        assert!(!says_so(&port));
+    }
+
     #[test]
     fn text_has_merge_clusters_and_endpoints() {
         let text = super::of(&super::super::tests::explained());
