@@ -229,7 +229,7 @@ async fn start(
         print_line(&traffic.describe())?;
     }
 
-    print_line(&suggestions::text(target, sites))?;
+    print_line(&suggestions::text(target, sites, &observed))?;
     print_line(FOREGROUND_HINT)?;
     Ok((page, traffic))
 }
