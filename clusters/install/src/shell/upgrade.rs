@@ -37,7 +37,7 @@ pub async fn upgradable(cluster: &Cluster, namespace: &str) -> Result<Upgradable
     let annotations = deployment.metadata.annotations.unwrap_or_default();
     if let Some(release) = annotations.get("meta.helm.sh/release-name") {
         return Err(refused(format!(
-            "this installation belongs to Helm; run `kubectl apply --server-side --force-conflicts -f clusters/crds` (Helm does not upgrade CRDs), then `helm upgrade {release} clusters/chart`"
+            "this installation belongs to Helm; run `kubectl apply --server-side --force-conflicts -f clusters/crds` (Helm does not upgrade CRDs), then `helm upgrade {release} clusters/chart --namespace {namespace} --reset-then-reuse-values`"
         )));
     }
     let labels = deployment.metadata.labels.unwrap_or_default();
