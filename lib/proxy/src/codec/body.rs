@@ -21,9 +21,6 @@ use super::message::{Frame, Headers};
 /// Longest response to a request of this process, bytes.
 const KEPT_MAX: usize = 256 << 10;
 
-/// `h2` may queue the last part of a body before the peer has room for it, if it is no longer than one frame.
-const LAST_PART_QUEUED_MAX: usize = 16 << 10;
-
 /// A body that arrives.
 #[derive(Debug)]
 pub(crate) enum Body<'a> {
@@ -212,9 +209,7 @@ async fn send(
     ends: bool,
     stall_max: Option<Duration>,
 ) -> io::Result<()> {
-    // A new stream gets its window only after its head was written. Without this, the body would need a second write.
-    let skips_wait = stall_max.is_none() && data.len() <= LAST_PART_QUEUED_MAX;
-    if ends && (data.is_empty() || skips_wait) {
+    if ends && data.is_empty() {
         return stream.send_data(data, true).map_err(of_h2);
     }
 
@@ -313,63 +308,6 @@ pub(crate) async fn copy_encoded(
         }
         if is_last {
             return Ok(());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-
-    use super::*;
-
-    /// Answers a request that is still being sent. Its client has a window of 10 bytes.
-    /// Returns whether [`send`] had to wait, and the length of the body at the client.
-    async fn answer_early(len: usize, stall_max: Option<Duration>) -> (bool, usize) {
-        let (near, far) = tokio::io::duplex(1 << 16);
-        let mut settings = h2::client::Builder::new();
-        let handshake = settings.initial_window_size(10).handshake::<_, Bytes>(near);
-        let (client, server) = tokio::join!(handshake, h2::server::handshake(far));
-        let ((mut client, connection), mut server) = (client.unwrap(), server.unwrap());
-        tokio::spawn(connection);
-
-        let request = http::Request::post("http://shop/").body(()).unwrap();
-        let (response, _upload) = client.send_request(request, false).unwrap();
-        let (_, mut respond) = server.accept().await.unwrap().unwrap();
-        tokio::spawn(async move { server.accept().await.is_none() });
-
-        let mut stream = respond.send_response(http::Response::new(()), false).unwrap();
-        let sending = async move {
-            drop(respond);
-            let mut sent = pin!(send(&mut stream, vec![7; len].into(), true, stall_max).fuse());
-            let waits = poll!(&mut sent).is_pending();
-            if waits {
-                sent.await.unwrap();
-            }
-            waits
-        };
-        let receiving = async {
-            let (mut body, mut received) = (response.await.unwrap().into_body(), 0);
-            while !body.is_end_stream() {
-                let part = body.data().await.unwrap().unwrap();
-                body.flow_control().release_capacity(part.len()).unwrap();
-                received += part.len();
-            }
-            received
-        };
-        tokio::join!(sending, receiving)
-    }
-
-    #[tokio::test]
-    async fn only_a_short_last_part_is_queued_and_each_arrives_whole() {
-        let table = [
-            (LAST_PART_QUEUED_MAX, None, false),
-            (LAST_PART_QUEUED_MAX + 1, None, true),
-            (100, Some(Duration::from_secs(60)), true),
-        ];
-
-        for (len, stall_max, waits) in table {
-            assert_eq!(answer_early(len, stall_max).await, (waits, len));
         }
     }
 }
