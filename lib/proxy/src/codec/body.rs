@@ -311,3 +311,25 @@ pub(crate) async fn copy_encoded(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If `h2` queued the rest, the request would count as sent. After an early response, nothing would then reset its stream.
+    #[tokio::test]
+    async fn a_body_is_not_sent_until_the_peer_has_room_for_its_end() {
+        const DEFAULT_WINDOW: usize = 65_535;
+        let (near, _silent_peer) = tokio::io::duplex(1 << 20);
+        let (mut client, connection) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(connection);
+        let request = http::Request::post("http://shop/").body(()).unwrap();
+        let (_response, mut stream) = client.send_request(request, false).unwrap();
+
+        let whole_window = vec![7; DEFAULT_WINDOW].into();
+        send(&mut stream, whole_window, false, None).await.unwrap();
+
+        let end = pin!(send(&mut stream, Bytes::from_static(b"end"), true, None));
+        assert!(poll!(end).is_pending());
+    }
+}
