@@ -146,7 +146,16 @@ impl Reader {
 
     /// The head of the next request, if all of it has arrived.
     pub(crate) fn arrived_request(&mut self) -> Result<Option<(RequestHead, Connection)>, Malformed> {
-        head::take_request(&mut self.input, &mut self.search)
+        let found = head::take_request(&mut self.input, &mut self.search);
+        self.free_if_empty();
+        found
+    }
+
+    /// An empty rest of a buffer keeps all of that buffer alive.
+    fn free_if_empty(&mut self) {
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
     }
 
     /// The head of the next request. None if the peer has ended the connection before.
@@ -170,6 +179,7 @@ impl Reader {
     pub(crate) async fn response(&mut self, method: &[u8]) -> Result<(ResponseHead, Connection), HeadError> {
         loop {
             if let Some(found) = head::take_response(&mut self.input, &mut self.search, method)? {
+                self.free_if_empty();
                 return Ok(found);
             }
             if self.fill().await? == 0 {
@@ -192,7 +202,9 @@ impl Reader {
     /// The next part of a body. None at its end.
     pub(crate) async fn frame(&mut self, remaining: &mut BodyDecoder) -> io::Result<Option<Frame>> {
         loop {
-            match remaining.take(&mut self.input).map_err(io::Error::other)? {
+            let next = remaining.take(&mut self.input).map_err(io::Error::other)?;
+            self.free_if_empty();
+            match next {
                 Next::Frame(frame) => return Ok(Some(frame)),
                 Next::End => return Ok(None),
                 Next::More => {}
@@ -304,7 +316,7 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use tokio::io::{AsyncReadExt, BufStream, duplex};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, BufStream, duplex};
 
     use super::*;
     use crate::stream::layer;
@@ -326,5 +338,22 @@ mod tests {
                 "{length} bytes"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn a_waiting_connection_keeps_no_buffer_of_the_last_body() {
+        let (near, mut far) = duplex(2 * READ_MAX);
+        let (mut reader, _writer) = split(layer(near, |_| None));
+        let head = b"POST / HTTP/1.1\r\nhost: shop\r\ncontent-length: 60000\r\n\r\n";
+        far.write_all(&[&head[..], &[7; 60_000]].concat()).await.unwrap();
+
+        let length = reader.request().await.unwrap().unwrap().0.length;
+        let last = reader.frame(&mut BodyDecoder::new(length, false)).await.unwrap();
+
+        let Some(Frame::Data(body)) = last else {
+            panic!("{last:?}")
+        };
+        assert_eq!(body.len(), 60_000);
+        assert!(body.is_unique(), "the reader shares its buffer");
     }
 }
