@@ -116,38 +116,45 @@ impl Outbound {
         self.serve_client(Client::Connection(stream), client, destination)
     }
 
-    async fn serve_client(
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "the future of an `async fn` would contain its arguments twice"
+    )]
+    fn serve_client(
         self: Arc<Self>,
         client: Client,
         address: SocketAddr,
         destination: Destination,
-    ) -> Option<Box<RefusalProbe>> {
-        let callee = match &destination {
-            Destination::Service(scope, target) => {
-                Callee::Service(PortId::of_target(*scope, target, client.protocol()))
-            }
-            Destination::Address(to, _) | Destination::Remote(to, ..) => Callee::Address(*to),
-        };
-        let mut record = FlowRecord::begin(&self.upstream.telemetry, Direction::Outbound, callee, address);
-        let mut may_be_http = false;
-        let end = tokio::select! {
-            end = self.serve_flow(client, &destination, &mut record, &mut may_be_http) => end,
-            () = when_woken(self.upstream.process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
-        };
+    ) -> impl Future<Output = Option<Box<RefusalProbe>>> {
+        async move {
+            let callee = match &destination {
+                Destination::Service(scope, target) => {
+                    Callee::Service(PortId::of_target(*scope, target, client.protocol()))
+                }
+                Destination::Address(to, _) | Destination::Remote(to, ..) => Callee::Address(*to),
+            };
+            let mut record =
+                FlowRecord::begin(&self.upstream.telemetry, Direction::Outbound, callee, address);
+            let mut may_be_http = false;
+            let end = tokio::select! {
+                end = self.serve_flow(client, &destination, &mut record, &mut may_be_http) => end,
+                () = when_woken(self.upstream.process.shutdown.deadline_passed()) => Ok(End::ResetAtDrain),
+            };
 
-        let is_unserved = !may_be_http && end.as_ref().is_err_and(|error| error.is_refusal);
-        let subject = match destination {
-            _ if !is_unserved => None,
-            Destination::Service(scope, target) => Some(Subject::Service(scope, target)),
-            _ => self
-                .route(&destination, None, &mut record)
-                .ok()
-                .and_then(|mut route| route.attempts.pop())
-                .map(Subject::Pod),
-        };
-        record.end(end);
+            let is_unserved = !may_be_http && end.as_ref().is_err_and(|error| error.is_refusal);
+            let subject = match destination {
+                _ if !is_unserved => None,
+                Destination::Service(scope, target) => Some(Subject::Service(scope, target)),
+                _ => self
+                    .route(&destination, None, &mut record)
+                    .ok()
+                    .and_then(|mut route| route.attempts.pop())
+                    .map(Subject::Pod),
+            };
+            record.end(end);
 
-        Some(RefusalProbe::new(&self.upstream, subject?, address))
+            Some(RefusalProbe::new(&self.upstream, subject?, address))
+        }
     }
 
     /// Detects the protocol of a client, and serves it. Short steps are boxed, so that their memory is free
