@@ -1,14 +1,16 @@
 //! A run in which three clusters scale one service, through partitions, restarts, drains and lost brokers. A second writer
 //! resets the replicas now and then.
 
+#[path = "../../../../lib/clusterset/src/operations/scaling/tests/deployment.rs"]
 mod deployment;
+mod member;
 
 use std::time::Duration;
 
 use rand::RngExt;
-use tombolo_clusterset::operations::scaling::RELEASE_AFTER;
+use tombolo_clusterset::operations::scaling::{Autoscaler, Floor, RELEASE_AFTER, Range, Workload, Write};
 
-use self::deployment::Deployment;
+use self::member::Member;
 use super::{Violation, World};
 use crate::faults::Faults;
 use crate::fixture;
@@ -39,7 +41,7 @@ impl World {
         self.agents.truncate(3);
         self.gateways.truncate(3);
         self.create_clusterset()?;
-        let mut all = [0, 1, 2].map(|number| Deployment::new(number, forgets, &mut self.env.rng));
+        let mut all = [0, 1, 2].map(|number| Member::new(number, forgets, &mut self.env.rng));
         (0..20).try_for_each(|_| self.scale_for_a_second(&mut all))?;
 
         self.lose_primary_and_brokers(&mut all)?;
@@ -53,7 +55,7 @@ impl World {
             }
             for one in &mut all {
                 if self.env.rng.random_bool(SYNC_CHANCE) {
-                    one.sync(&mut self.env.rng);
+                    one.pods.sync(&mut self.env.rng);
                 }
             }
             self.scale_for_a_second(&mut all)?;
@@ -81,7 +83,7 @@ impl World {
     }
 
     /// Afterwards all agents restart.
-    fn lose_primary_and_brokers(&mut self, all: &mut [Deployment; 3]) -> Result<(), Violation> {
+    fn lose_primary_and_brokers(&mut self, all: &mut [Member; 3]) -> Result<(), Violation> {
         self.brokers
             .iter_mut()
             .for_each(|broker| broker.crash(&mut self.env));
@@ -91,7 +93,7 @@ impl World {
 
         self.check_cover(all, "a loss is covered")?;
 
-        all.iter_mut().for_each(|one| one.sync(&mut self.env.rng));
+        all.iter_mut().for_each(|one| one.pods.sync(&mut self.env.rng));
         (0..REWRITE_SECONDS).try_for_each(|_| self.scale_for_a_second(all))?;
         self.check_cover(all, "a sync ends no cover")?;
 
@@ -109,20 +111,22 @@ impl World {
         Ok(())
     }
 
-    fn check_cover(&self, all: &[Deployment; 3], invariant: &'static str) -> Result<(), Violation> {
+    fn check_cover(&self, all: &[Member; 3], invariant: &'static str) -> Result<(), Violation> {
         let [primary, one, other] = all;
-        let wanted = (primary.own + one.own + other.own).min(one.range.max + other.range.max);
-        if one.workload.replicas + other.workload.replicas != wanted {
+        let wanted =
+            (primary.pods.original.replicas + one.pods.original.replicas + other.pods.original.replicas)
+                .min(one.pods.range.max + other.pods.range.max);
+        if one.pods.workload.replicas + other.pods.workload.replicas != wanted {
             return Err(self.violation(invariant, format!("{primary}; {one}; {other}")));
         }
         Ok(())
     }
 
-    fn scale_for_a_second(&mut self, all: &mut [Deployment; 3]) -> Result<(), Violation> {
-        let total = all.iter().map(|one| one.own).sum();
+    fn scale_for_a_second(&mut self, all: &mut [Member; 3]) -> Result<(), Violation> {
+        let total = all.iter().map(|one| one.pods.original.replicas).sum();
         for (number, one) in all.iter_mut().enumerate() {
             one.step(&mut self.agents[number], &self.gateways[number], &mut self.env);
-            if !one.is_within_bounds(total) {
+            if !one.pods.is_within_bounds(total) {
                 return Err(self.violation("floors keep their bounds", one.to_string()));
             }
         }

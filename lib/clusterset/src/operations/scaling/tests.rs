@@ -1,3 +1,4 @@
+mod deployment;
 mod simulation;
 
 use std::collections::BTreeMap;

@@ -9,6 +9,7 @@ use proptest::prelude::{ProptestConfig, any, proptest};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::deployment::Deployment;
 use super::*;
 use crate::fixtures::{World, id, sized};
 use crate::model::steering::ALL_PERCENT;
@@ -20,11 +21,7 @@ const NAMES: [&str; 3] = ["home", "east", "west"];
 #[derive(Debug)]
 struct Cluster {
     floor: Floor,
-    range: Range,
-    /// What Git has.
-    original: Workload,
-    workload: Workload,
-    ready: u32,
+    pods: Deployment,
     published: Arc<ExportRecord>,
     losses: Losses,
     is_cut_off: bool,
@@ -42,30 +39,12 @@ impl Run {
         let mut rng = StdRng::seed_from_u64(seed);
         let now = Instant::now();
         let clusters = NAMES.map(|name| {
-            let own = rng.random_range(if name == NAMES[0] { 4..10 } else { 0..3 });
-            let range = Range {
-                min: rng.random_range(0..=own),
-                max: own + rng.random_range(1..20),
-            };
-            let autoscaler = Autoscaler {
-                min: rng.random_range(range.min..=own).max(1),
-                max: 50,
-                is_of_keda: false,
-            };
-            let workload = Workload {
-                replicas: own,
-                created: own,
-                unscheduled: 0,
-                autoscaler: rng.random_bool(0.5).then_some(autoscaler),
-            };
+            let pods = Deployment::random(name == NAMES[0], &mut rng);
 
             Cluster {
                 floor: Floor::new(Memory::default(), now),
-                range,
-                original: workload,
-                workload,
-                ready: own,
-                published: Arc::new(sized(name, own, Some(range.max))),
+                published: Arc::new(sized(name, pods.ready, Some(pods.range.max))),
+                pods,
                 losses: Losses::default(),
                 is_cut_off: false,
             }
@@ -84,11 +63,11 @@ impl Run {
     fn of_deployments(sizes: [(u32, u32); 3]) -> Self {
         let mut run = Self::new(0);
         for ((one, name), (pods, max)) in run.clusters.iter_mut().zip(NAMES).zip(sizes) {
-            one.workload.replicas = pods;
-            one.workload.autoscaler = None;
-            one.original = one.workload;
-            one.ready = pods;
-            one.range = Range { min: 0, max };
+            one.pods.workload.replicas = pods;
+            one.pods.workload.autoscaler = None;
+            one.pods.original = one.pods.workload;
+            one.pods.ready = pods;
+            one.pods.range = Range { min: 0, max };
             one.published = Arc::new(sized(name, pods, Some(max)));
         }
 
@@ -98,24 +77,18 @@ impl Run {
 
     /// With `chance` in each second and cluster, a tool applies the unchanged manifests.
     fn pass(&mut self, seconds: u64, chance: f64) {
-        let total = self.clusters.iter().map(|one| one.original.replicas).sum();
+        let total = self.clusters.iter().map(|one| one.pods.original.replicas).sum();
 
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
             for number in 0..NAMES.len() {
-                let one = &mut self.clusters[number];
                 if self.rng.random_bool(chance) {
-                    one.workload.autoscaler = one.original.autoscaler;
-                    if one.original.autoscaler.is_none() || self.rng.random_bool(0.5) {
-                        one.workload.replicas = one.original.replicas;
-                    }
+                    self.clusters[number].pods.sync(&mut self.rng);
                 }
                 self.step(number);
 
-                // More pods than all users want would be the cover of a cover.
                 let one = &self.clusters[number];
-                let bounds = one.original.replicas..=one.range.max.min(total);
-                assert!(bounds.contains(&one.workload.replicas), "{one:?}");
+                assert!(one.pods.is_within_bounds(total), "{one:?}");
             }
         }
     }
@@ -133,19 +106,14 @@ impl Run {
         let links: BTreeMap<_, _> = others.clone().map(link).collect();
         let others = others.map(|one| Arc::clone(&one.published)).collect();
 
-        // The autoscaler acts, unless there are no pods, and one more pod gets ready.
         let one = &mut self.clusters[number];
-        if let Some(autoscaler) = one.workload.autoscaler.filter(|_| one.workload.replicas > 0) {
-            one.workload.replicas = one.original.replicas.max(autoscaler.min);
-        }
-        one.workload.created = one.workload.replicas;
-        one.ready = (one.ready + 1).min(one.workload.replicas);
+        one.pods.run();
 
-        let mut record = sized(name, one.ready, None);
+        let mut record = sized(name, one.pods.ready, None);
         let service = ScaledService {
             request: Ok(Request {
                 target: ScaleTarget::Deployment(name.to_owned()),
-                range: one.range,
+                range: one.pods.range,
             }),
             own: Arc::new(record.export.clone()),
             lacks_capacity: false,
@@ -161,25 +129,16 @@ impl Run {
             stopping: None,
             now: self.now,
         };
-        let write = one.floor.step(one.range, &one.workload, &service, &situation);
+        let write = one
+            .floor
+            .step(one.pods.range, &one.pods.workload, &service, &situation);
 
         if !one.is_cut_off && self.rng.random_bool(0.5) {
             record.export.capacity = one.floor.memory.capacity;
             one.published = Arc::new(record);
         }
 
-        // Some writes are lost, and some of their answers.
-        match (
-            write.filter(|_| self.rng.random_bool(0.8)),
-            &mut one.workload.autoscaler,
-        ) {
-            (Some(Write::Minimum(count)), Some(autoscaler)) => autoscaler.min = count,
-            (Some(Write::Replicas(count)), _) => one.workload.replicas = count,
-            _ => return,
-        }
-        if self.rng.random_bool(0.8) {
-            one.floor.confirm();
-        }
+        one.pods.apply(write, &mut one.floor, &mut self.rng);
     }
 
     fn disturb(&mut self) {
@@ -217,18 +176,18 @@ fn the_others_divide_the_pods_of_a_lost_cluster_as_the_manual_says() {
         run.clusters[0].is_cut_off = true;
         run.pass(60, 0.0);
 
-        assert_eq!([1, 2].map(|at| run.clusters[at].workload.replicas), expected);
+        assert_eq!([1, 2].map(|at| run.clusters[at].pods.workload.replicas), expected);
     }
 }
 
 #[test]
 fn nobody_covers_a_workload_that_its_user_has_stopped() {
     let mut run = Run::of_deployments([(6, 30), (2, 30), (0, 30)]);
-    run.clusters[0].original.replicas = 0;
-    run.clusters[0].workload.replicas = 0;
+    run.clusters[0].pods.original.replicas = 0;
+    run.clusters[0].pods.workload.replicas = 0;
     run.pass(120, 0.0);
 
-    assert_eq!(run.clusters.map(|one| one.workload.replicas), [0, 2, 0]);
+    assert_eq!(run.clusters.map(|one| one.pods.workload.replicas), [0, 2, 0]);
 }
 
 proptest! {
@@ -243,9 +202,9 @@ proptest! {
         run.pass(30, 0.2);
         run.pass(15, 0.0);
         let [primary, east, west] = &run.clusters;
-        let total = primary.original.replicas + east.original.replicas + west.original.replicas;
-        let covered = east.workload.replicas + west.workload.replicas;
-        assert_eq!(covered, total.min(east.range.max + west.range.max), "{east:?} {west:?}");
+        let total = primary.pods.original.replicas + east.pods.original.replicas + west.pods.original.replicas;
+        let covered = east.pods.workload.replicas + west.pods.workload.replicas;
+        assert_eq!(covered, total.min(east.pods.range.max + west.pods.range.max), "{east:?} {west:?}");
 
         for _ in 0..12 {
             run.disturb();
@@ -254,7 +213,7 @@ proptest! {
         run.heal();
         run.pass(RELEASE_AFTER.as_secs() + 30, 0.002);
         for one in &run.clusters {
-            assert!(one.workload == one.original && one.floor.memory.floor == one.range.min, "{one:?}");
+            assert!(one.pods.workload == one.pods.original && one.floor.memory.floor == one.pods.range.min, "{one:?}");
         }
     }
 }
