@@ -16,7 +16,8 @@ use tempfile::TempDir;
 use tombolo_broker::shell::raft::log_store::{Closed, LogStore, OpenError};
 use tombolo_broker::shell::raft::state_machine::StateMachine;
 use tombolo_broker::shell::raft::types::{BrokerRaft, EncodedBatch, Entry, LeaderId, LogId, Vote};
-use tombolo_daemon::seam::disk::{Disk, HostDisk, MemoryDisk, RandomAccess, Work};
+use tombolo_daemon::seam::disk::{Disk, HostDisk, RandomAccess, Work};
+use tombolo_test_seams::MemoryDisk;
 
 struct Builder;
 

@@ -15,9 +15,8 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tombolo_broker::{Config, Profile};
 use tombolo_clusterset::Label;
-use tombolo_daemon::seam::clock::count_only_idle_time;
-use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_daemon::{Seams, Shutdown};
+use tombolo_test_seams::{TestAddresses, count_only_idle_time};
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::{
     CertStore, CertificateDer, Permit, TrustState, TrustStore, client_config, new_key_and_csr,

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
-use tombolo_daemon::seam::net::TestAddresses;
+use tombolo_test_seams::TestAddresses;
 use tombolo_wire::v1;
 use tombolo_wire::v1::entry::Entry;
 use tombolo_wire::v1::peer_client::PeerClient;

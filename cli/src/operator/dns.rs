@@ -162,8 +162,7 @@ mod tests {
     use hickory_proto::rr::rdata::A;
     use hickory_proto::rr::{RData, Record};
     use tokio::net::TcpListener;
-    use tombolo_daemon::seam::clock::count_only_idle_time;
-    use tombolo_daemon::seam::net::TestAddresses;
+    use tombolo_test_seams::{TestAddresses, count_only_idle_time};
 
     use super::*;
 

@@ -14,10 +14,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tombolo_clusterset::{Label, Locality, Snapshot};
 use tombolo_daemon::seam::Seams;
-use tombolo_daemon::seam::clock::count_only_idle_time;
-use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_daemon::shutdown::Shutdown;
 use tombolo_dns::{Config, Error, Feeds, Section, serve};
+use tombolo_test_seams::{TestAddresses, count_only_idle_time};
 use tombolo_wire::local::{
     ClusterSite, DrillFeed, FileLayout, LinkTable, LinksFeed, RunningDrill, SnapshotFeed,
 };

@@ -14,10 +14,9 @@ use tombolo_clusterset::{
     ClusterId, ClusterView, Import, ImportedCluster, Label, Lease, Locality, LossPolicy, ServiceKey,
     Snapshot, Version,
 };
-use tombolo_daemon::seam::clock::count_only_idle_time;
-use tombolo_daemon::seam::net::TestAddresses;
 use tombolo_daemon::{Seams, Shutdown, telemetry};
 use tombolo_gateway::{Config, Section, Transport};
+use tombolo_test_seams::{TestAddresses, count_only_idle_time};
 use tombolo_trust::issue::{INTERMEDIATE_TTL, LEAF_TTL};
 use tombolo_trust::{
     CertStore, Identity, Intermediate, Root, Serial, SpiffeId, TrustState, TrustStore, new_key_and_csr,

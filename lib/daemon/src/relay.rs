@@ -303,7 +303,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::seam::clock::count_only_idle_time;
+    use tombolo_test_seams::count_only_idle_time;
 
     /// Every byte arrives once and in order, then the end, even with small buffers.
     #[tokio::test]

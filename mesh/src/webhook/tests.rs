@@ -8,7 +8,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_test_seams::count_only_idle_time;
 
 use super::*;
 

@@ -2,8 +2,8 @@
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::watch;
-use tombolo_daemon::seam::clock::count_only_idle_time;
 use tombolo_daemon::uds;
+use tombolo_test_seams::count_only_idle_time;
 use tombolo_wire::local::{GATEWAY_SOCKET, incoming_uds};
 use tombolo_wire::v1;
 use tombolo_wire::v1::gateway_server::{Gateway, GatewayServer};

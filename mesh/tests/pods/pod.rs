@@ -14,9 +14,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tombolo_clusterset::mesh::SIDECAR_ADMIN_PORT;
 use tombolo_clusterset::mesh::sidecar_settings::SidecarSettings;
 use tombolo_clusterset::{Namespace, Snapshot};
-use tombolo_daemon::seam::net::{FaultyNetwork, TestAddresses};
 use tombolo_daemon::{Seams, Shutdown};
 use tombolo_sidecar::pod::PodConfig;
+use tombolo_test_seams::{FaultyNetwork, TestAddresses};
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::state::TrustState;
 use tombolo_trust::{

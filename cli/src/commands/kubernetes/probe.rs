@@ -96,8 +96,7 @@ fn parse_pin(text: &str) -> Result<Fingerprint> {
 
 #[cfg(test)]
 mod tests {
-    use tombolo_daemon::seam::clock::count_only_idle_time;
-    use tombolo_daemon::seam::net::TestAddresses;
+    use tombolo_test_seams::{TestAddresses, count_only_idle_time};
 
     use super::*;
 

@@ -53,9 +53,8 @@ mod tests {
 
     use tokio::io::{AsyncReadExt, copy_bidirectional};
     use tokio::net::{TcpListener, TcpStream};
-    use tombolo_daemon::seam::clock::count_only_idle_time;
-    use tombolo_daemon::seam::net::TestAddresses;
     use tombolo_install::verify::trials::{Check, Symptom, TrialResult};
+    use tombolo_test_seams::{TestAddresses, count_only_idle_time};
 
     use super::*;
 

@@ -9,12 +9,12 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::json;
 use tombolo_daemon::Seams;
-use tombolo_daemon::seam::net::FaultyNetwork;
 use tombolo_discovery::config::{KubernetesSection, PlatformSection};
 use tombolo_discovery::{Config, Section, Source};
 use tombolo_kubernetes::api::well_known::LEASE;
 use tombolo_kubernetes::desired::OwnPod;
 use tombolo_kubernetes::{Kubernetes, Tunnels};
+use tombolo_test_seams::FaultyNetwork;
 use tombolo_test_support::within;
 use tombolo_wire::local::{FileLayout, Interest, SnapshotFeed};
 

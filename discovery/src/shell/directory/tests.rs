@@ -1,4 +1,4 @@
-use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_test_seams::count_only_idle_time;
 
 use super::*;
 

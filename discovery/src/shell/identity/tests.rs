@@ -3,7 +3,8 @@ use std::time::SystemTime;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tombolo_daemon::seam::clock::{Clock, ManualClock};
+use tombolo_daemon::seam::clock::Clock;
+use tombolo_test_seams::ManualClock;
 use tombolo_trust::Root;
 use tombolo_trust::issue::{INTERMEDIATE_TTL, LEAF_TTL};
 

@@ -36,7 +36,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tombolo_daemon::download::ANSWER_MAX;
-    use tombolo_daemon::seam::clock::count_only_idle_time;
+    use tombolo_test_seams::count_only_idle_time;
 
     use super::*;
 

@@ -96,7 +96,7 @@ mod tests {
 
     use tokio::net::UnixStream;
     use tokio::time::Instant;
-    use tombolo_daemon::seam::net::FaultyNetwork;
+    use tombolo_test_seams::FaultyNetwork;
 
     use super::*;
 

@@ -1,15 +1,9 @@
 //! Interface to the host's clocks.
 
-mod doubles;
-mod idle;
-
 use std::fmt::Debug;
 use std::time::SystemTime;
 
 use tokio::time::{Instant, sleep_until};
-
-pub use doubles::{ManualClock, PausedClock};
-pub use idle::count_only_idle_time;
 
 /// Reads the time. Timers use `tokio::time`, which tests can pause.
 pub trait Clock: Send + Sync + Debug {

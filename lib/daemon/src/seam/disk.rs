@@ -1,9 +1,8 @@
 //! Interface to the host's disk.
 
 mod host;
-mod memory;
 mod random;
-mod steps;
+pub mod steps;
 
 use std::fmt::Debug;
 use std::io;
@@ -13,7 +12,6 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 pub use host::HostDisk;
-pub use memory::MemoryDisk;
 pub use random::RandomAccess;
 
 /// Blocking work.

@@ -1,12 +1,8 @@
 //! Interface to the host's randomness.
 
-mod seeded;
-
 use std::fmt::Debug;
 
 use rand::rngs::StdRng;
-
-pub use seeded::SeededEntropy;
 
 /// Creates random number generators. Each component creates its own at its start.
 ///

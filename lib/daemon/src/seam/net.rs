@@ -4,11 +4,9 @@
 //! the socket itself (`splice`, `SO_ORIGINAL_DST`) can match on `Tcp`.
 
 mod acknowledgements;
-mod faulty;
 mod host;
 mod silence_limit;
 mod stream;
-mod test_addresses;
 
 use std::fmt::Debug;
 use std::io;
@@ -22,11 +20,9 @@ use tokio::net::UdpSocket;
 use crate::uds::{Socket, UdsError};
 
 pub use acknowledgements::{Acknowledgements, RoundTrips, Segments};
-pub use faulty::FaultyNetwork;
 pub use host::{HostNetwork, Keepalive};
 pub use silence_limit::{SilenceLimit, UNSENT_MAX};
 pub use stream::{Accept, Duplex, Listener, Stream};
-pub use test_addresses::TestAddresses;
 
 /// Pause after a failed [`Listener::accept`]. In this time some connections end and release their descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

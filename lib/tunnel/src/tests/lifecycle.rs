@@ -7,8 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{Instant, interval, timeout};
 use tombolo_clusterset::LinkProfile;
-use tombolo_daemon::seam::clock::count_only_idle_time;
-use tombolo_daemon::seam::net::TestAddresses;
+use tombolo_test_seams::{TestAddresses, count_only_idle_time};
 use tombolo_trust::TrustState;
 use tombolo_trust::cert::fingerprint;
 

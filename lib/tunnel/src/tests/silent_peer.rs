@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
-use tombolo_daemon::seam::net::TestAddresses;
+use tombolo_test_seams::TestAddresses;
 
 use super::on_both_transports;
 use super::site::{Pair, Site, choice, connected, run};

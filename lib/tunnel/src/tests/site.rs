@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_daemon::seam::Seams;
-use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_test_seams::count_only_idle_time;
 use tombolo_trust::issue::LEAF_TTL;
 use tombolo_trust::{
     CertStore, CertificateDer, Fingerprint, Identity, Intermediate, Root, Serial, SpiffeId, TrustState,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tombolo_clusterset::model::endpoint::Protocol;
-use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_test_seams::count_only_idle_time;
 
 use super::on_both_transports;
 use super::site::{Pair, pattern};

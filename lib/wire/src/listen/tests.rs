@@ -11,8 +11,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_stream::StreamExt;
 use tombolo_clusterset::ClusterId;
 use tombolo_daemon::Seams;
-use tombolo_daemon::seam::clock::{PausedClock, count_only_idle_time};
 use tombolo_daemon::seam::net::{HostNetwork, Network};
+use tombolo_test_seams::{PausedClock, count_only_idle_time};
 use tombolo_trust::{
     CertStore, Identity, Intermediate, OperatorName, Permit, Role, Root, Serial, TrustState, TrustStore,
     WallClock, client_config, new_key_and_csr, pinned_client_config, server_config_optional_client,

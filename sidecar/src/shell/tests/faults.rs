@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::policy::{ADAPTIVE_ANNOTATION, MTLS_ANNOTATION, MTLS_REQUIRED};
 use tombolo_clusterset::model::snapshot::Import;
-use tombolo_daemon::seam::net::{FaultyNetwork, Stream};
+use tombolo_daemon::seam::net::Stream;
+use tombolo_test_seams::FaultyNetwork;
 
 use super::log;
 use super::site::{PORT, Remote, Site, World, backend, in_time, reached, retry};

@@ -12,7 +12,8 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, UdpSocket};
 use tombolo_clusterset::LinkState;
 use tombolo_clusterset::model::endpoint::Protocol;
-use tombolo_daemon::seam::net::{Accept, FaultyNetwork, Listener, Stream};
+use tombolo_daemon::seam::net::{Accept, Listener, Stream};
+use tombolo_test_seams::FaultyNetwork;
 use tombolo_tunnel::Refusal;
 
 use super::log;

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
-use tombolo_daemon::seam::net::TestAddresses;
+use tombolo_test_seams::TestAddresses;
 use tombolo_test_support::Running;
 use tombolo_traffic::Kind;
 

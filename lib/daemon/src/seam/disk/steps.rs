@@ -1,4 +1,4 @@
-//! Crash-safe file operations as sequences of steps, shared by the host's disk and the memory disk.
+//! Crash-safe file operations as sequences of steps, shared by the host's disk and that of tests.
 //!
 //! `rename` is atomic (POSIX), but not durable before an `fsync`, and neither are the bytes of a file. So the order is:
 //! sync the file, rename it, sync the directory.
@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The primitive steps of a file system.
-pub(super) trait Steps {
+pub trait Steps {
     fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
     /// Appends to a file. Returns whether it was created.
     fn extend(&self, path: &Path, bytes: &[u8]) -> io::Result<bool>;
@@ -17,7 +17,8 @@ pub(super) trait Steps {
     fn sync_dir(&self, directory: &Path) -> io::Result<()>;
 }
 
-pub(super) fn write_atomic(steps: &impl Steps, path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Replaces a file. A crash leaves the old or the new one.
+pub fn write_atomic(steps: &impl Steps, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary_path(path)?;
     steps.write(&temporary, bytes)?;
     steps.sync_file(&temporary)?;
@@ -25,7 +26,8 @@ pub(super) fn write_atomic(steps: &impl Steps, path: &Path, bytes: &[u8]) -> io:
     steps.sync_dir(parent(path))
 }
 
-pub(super) fn append(steps: &impl Steps, path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Appends to a file durably, and creates it if necessary.
+pub fn append(steps: &impl Steps, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let created = steps.extend(path, bytes)?;
     steps.sync_file(path)?;
     if created {
@@ -35,7 +37,8 @@ pub(super) fn append(steps: &impl Steps, path: &Path, bytes: &[u8]) -> io::Resul
     }
 }
 
-pub(super) fn remove(steps: &impl Steps, path: &Path) -> io::Result<()> {
+/// Removes a file durably. A missing one is no error.
+pub fn remove(steps: &impl Steps, path: &Path) -> io::Result<()> {
     match steps.unlink(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
@@ -46,7 +49,7 @@ pub(super) fn remove(steps: &impl Steps, path: &Path) -> io::Result<()> {
 const TEMPORARY_SUFFIX: &str = ".new";
 
 /// Whether `name` is a temporary file of [`write_atomic`].
-pub(super) fn is_temporary(name: &str) -> bool {
+pub fn is_temporary(name: &str) -> bool {
     name.starts_with('.') && name.ends_with(TEMPORARY_SUFFIX)
 }
 
@@ -66,7 +69,7 @@ fn temporary_path(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// The directory of `path`, or `.` for a bare name.
-pub(super) fn parent(path: &Path) -> &Path {
+pub fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),

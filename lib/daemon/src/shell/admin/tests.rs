@@ -8,8 +8,9 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::ready::Blocker;
-use crate::seam::clock::{HostClock, count_only_idle_time};
+use crate::seam::clock::HostClock;
 use crate::seam::net::{HostNetwork, Network};
+use tombolo_test_seams::count_only_idle_time;
 
 struct TestServer {
     address: SocketAddr,

@@ -4,14 +4,23 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::*;
-use crate::seam::entropy::SeededEntropy;
+use crate::seam::entropy::Entropy;
 use crate::shutdown::RESET_TIME;
 
 const GRACE: Duration = Duration::from_secs(30);
 
+#[derive(Debug)]
+struct Seeded;
+
+impl Entropy for Seeded {
+    fn rng(&self) -> rand::rngs::StdRng {
+        rand::SeedableRng::seed_from_u64(1)
+    }
+}
+
 fn supervisor() -> Supervisor {
     let seams = Seams {
-        entropy: Arc::new(SeededEntropy::new(1)),
+        entropy: Arc::new(Seeded),
         ..Seams::host()
     };
     Supervisor::new(Shutdown::new(GRACE), &seams)

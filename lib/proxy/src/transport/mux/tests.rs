@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tombolo_daemon::seam::clock::count_only_idle_time;
+use tombolo_test_seams::count_only_idle_time;
 
 use super::frame::{Decoder, FRAME_MAX, Frame};
 use super::state::OPENED_MAX;

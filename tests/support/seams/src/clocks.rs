@@ -4,8 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use super::{Clock, HostClock};
+use tombolo_daemon::seam::clock::{Clock, HostClock};
 
 /// Clocks for tests that pause tokio's time: the wall clock moves with it.
 #[derive(Debug)]

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tombolo_daemon::seam::disk::{RandomAccess, steps};
 
 use super::{State, not_found};
-use crate::seam::disk::{RandomAccess, steps};
 
 /// Size of an atomic disk write, bytes. A longer write may be interrupted between sectors.
 const SECTOR: usize = 512;
@@ -158,9 +158,10 @@ impl RandomAccess for Handle {
 mod tests {
     use rand::SeedableRng;
     use rand::rngs::StdRng;
+    use tombolo_daemon::seam::disk::Disk;
 
     use super::*;
-    use crate::seam::disk::{Disk, MemoryDisk};
+    use crate::MemoryDisk;
 
     const PATH: &str = "/log";
 

@@ -11,9 +11,9 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 use rand::{Rng, RngExt};
+use tombolo_daemon::seam::disk::steps::{self, Steps};
+use tombolo_daemon::seam::disk::{Disk, RandomAccess, Work};
 
-use super::steps::{self, Steps};
-use super::{Disk, RandomAccess, Work};
 use open::{Handle, Sectors};
 
 /// Files in memory. Each has two versions: what the process sees, and what remains after a crash.

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::net::UdpSocket;
-
-use super::{DialOptions, HostNetwork, Listener, Network, Stream};
-use crate::uds::{Socket, UdsError};
+use tombolo_daemon::seam::net::{DialOptions, HostNetwork, Listener, Network, Stream};
+use tombolo_daemon::uds::{Socket, UdsError};
 
 type Override<T> = Box<dyn Fn(SocketAddr) -> Option<BoxFuture<'static, io::Result<T>>> + Send + Sync>;
 

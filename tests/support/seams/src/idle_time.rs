@@ -88,8 +88,9 @@ fn wait(time: Duration) {
 
 #[cfg(test)]
 mod tests {
+    use tombolo_daemon::seam::clock::{Clock, HostClock};
+
     use super::*;
-    use crate::seam::clock::{Clock, HostClock};
 
     #[tokio::test]
     async fn a_stalled_thread_does_not_move_the_clock() {
