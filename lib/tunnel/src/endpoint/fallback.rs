@@ -27,6 +27,12 @@ impl Fallbacks {
         self.0.lock().contains_key(&address)
     }
 
+    /// TCP has answered at `address`, so its tunnels over QUIC are outdated.
+    fn supersede(&self, address: SocketAddr) {
+        let tunnels = self.0.lock().remove(&address);
+        tunnels.iter().flatten().for_each(Tunnel::supersede);
+    }
+
     /// Forgets the tunnels that take no more flows, and the address after the last one. Returns whether one
     /// is left.
     fn prune(&self, address: SocketAddr) -> bool {
@@ -67,7 +73,7 @@ pub(super) async fn dial(
     let fallback = tokio::select! {
         result = &mut tcp => match result {
             Err(error) if error.is_no_answer() => quic.await.map_err(|other| error.or_answer(other))?,
-            answer => return answer,
+            answer => return answer.inspect(|_| inner.fallbacks.supersede(address)),
         },
         result = delayed => {
             let Ok(fallback) = result else { return tcp.await };
@@ -77,6 +83,7 @@ pub(super) async fn dial(
                 && let Ok(Ok(tunnel)) = timeout(TCP_HANDSHAKE_WAIT, tcp).await
             {
                 fallback.retire("TCP answers too");
+                inner.fallbacks.supersede(address);
                 return Ok(tunnel);
             }
             fallback
@@ -129,6 +136,5 @@ async fn probe(inner: Arc<Inner>, address: SocketAddr, cluster: ClusterId) {
         pause = pause_max.min(2 * pause);
     }
 
-    let tunnels = inner.fallbacks.0.lock().remove(&address);
-    tunnels.iter().flatten().for_each(Tunnel::supersede);
+    inner.fallbacks.supersede(address);
 }

@@ -371,6 +371,25 @@ async fn auto_falls_back_to_quic_and_returns_to_tcp() {
 }
 
 #[tokio::test]
+async fn a_tunnel_over_tcp_outdates_the_fallback_before_the_next_probe() {
+    run(async {
+        let world = World::new();
+        let west = Site::start(&world, "west", |_| ()).await;
+        let east = Site::start(&world, "east", |_| ()).await;
+        let (socket, address) = closed_port();
+        let _udp = udp_relay(address, east.addr()).await;
+        let dial = || (west.endpoint).dial(address, &east.member.cluster, TransportChoice::Auto);
+        let fallback = dial().await.unwrap();
+
+        tcp_relay(socket, east.addr(), 10);
+
+        assert_eq!(dial().await.unwrap().transport(), Transport::H2);
+        assert!(fallback.is_outdated());
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn each_quic_tunnel_has_its_own_source_port() {
     count_only_idle_time();
 

@@ -69,17 +69,15 @@ impl Peer {
 
     /// Whether further tunnels like `best` can be expected, so that a flow may wait for one.
     pub(super) fn can_grow(&self, best: &Member) -> bool {
+        // Worse tunnels keep their place in the pool, unless they are outdated.
         let is_rival = |other: &&Member| {
             other.dialled.is_some() == best.dialled.is_some()
                 && !other.health.is_probe
                 && !other.is_for_datagrams
+                && !other.is_outdated
         };
-        // Worse tunnels keep their place in the pool.
-        let has_room = self
-            .members
-            .values()
-            .filter(is_rival)
-            .all(|other| other.rank() == best.rank());
+        let mut rivals = self.members.values().filter(is_rival);
+        let has_room = rivals.all(|other| other.rank() == best.rank());
 
         let is_dialled = match best.dialled {
             Some(address) => self.addresses.get(&address).is_some_and(Address::is_promising),

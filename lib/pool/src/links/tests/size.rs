@@ -121,6 +121,19 @@ fn an_outdated_tunnel_is_retired_once_its_successor_is_confirmed() {
 }
 
 #[test]
+fn flows_wait_for_further_tunnels_beside_an_outdated_fallback() {
+    let mut harness = Harness::with(LinkSettings::default(), &[GATEWAY], Cadence::Usual);
+    harness.dialling[0].transport = TransportChoice::Quic;
+    harness.dialled(1, GATEWAY);
+    harness.tunnel(1).status.is_outdated = true;
+    harness.replicas = Some(1);
+    harness.run_for(50);
+
+    assert!(harness.tunnels().contains(&1) && !harness.preferred().contains(&1));
+    assert!(harness.offer().can_grow);
+}
+
+#[test]
 fn an_outdated_tunnel_stays_while_its_successors_do_not_answer() {
     let mut harness = Harness::connected();
     harness.tunnel(1).status.is_outdated = true;
