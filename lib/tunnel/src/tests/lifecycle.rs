@@ -345,48 +345,37 @@ async fn auto_keeps_tcp_while_another_tunnel_shows_that_it_passes() {
     .await;
 }
 
+/// TCP is blocked at the first dial. If `awaits_probe`, nothing dials again until a probe has found that TCP answers.
+async fn fall_back_and_return(awaits_probe: bool) {
+    let world = World::new();
+    let west = Site::start(&world, "west", |_| ()).await;
+    let east = Site::start(&world, "east", |_| ()).await;
+    let (socket, address) = closed_port();
+    let _udp = udp_relay(address, east.addr()).await;
+
+    let dial = || (west.endpoint).dial(address, &east.member.cluster, TransportChoice::Auto);
+    let first = dial().await.unwrap();
+    assert_eq!((first.transport(), first.is_outdated()), (Transport::Quic, false));
+
+    tcp_relay(socket, east.addr(), 10);
+    let mut ticks = interval(Duration::from_millis(20));
+    while awaits_probe && !first.is_outdated() {
+        ticks.tick().await;
+    }
+
+    let second = dial().await.unwrap();
+    assert_eq!((second.transport(), second.is_outdated()), (Transport::H2, false));
+    assert!(first.is_outdated());
+}
+
 #[tokio::test]
 async fn auto_falls_back_to_quic_and_returns_to_tcp() {
-    run(async {
-        let world = World::new();
-        let west = Site::start(&world, "west", |_| ()).await;
-        let east = Site::start(&world, "east", |_| ()).await;
-        let (socket, address) = closed_port();
-        let _udp = udp_relay(address, east.addr()).await;
-
-        let dial = || (west.endpoint).dial(address, &east.member.cluster, TransportChoice::Auto);
-        let first = dial().await.unwrap();
-        assert_eq!((first.transport(), first.is_outdated()), (Transport::Quic, false));
-
-        tcp_relay(socket, east.addr(), 10);
-        let mut ticks = interval(Duration::from_millis(20));
-        while !first.is_outdated() {
-            ticks.tick().await;
-        }
-
-        let second = dial().await.unwrap();
-        assert_eq!((second.transport(), second.is_outdated()), (Transport::H2, false));
-    })
-    .await;
+    run(fall_back_and_return(true)).await;
 }
 
 #[tokio::test]
 async fn a_tunnel_over_tcp_outdates_the_fallback_before_the_next_probe() {
-    run(async {
-        let world = World::new();
-        let west = Site::start(&world, "west", |_| ()).await;
-        let east = Site::start(&world, "east", |_| ()).await;
-        let (socket, address) = closed_port();
-        let _udp = udp_relay(address, east.addr()).await;
-        let dial = || (west.endpoint).dial(address, &east.member.cluster, TransportChoice::Auto);
-        let fallback = dial().await.unwrap();
-
-        tcp_relay(socket, east.addr(), 10);
-
-        assert_eq!(dial().await.unwrap().transport(), Transport::H2);
-        assert!(fallback.is_outdated());
-    })
-    .await;
+    run(fall_back_and_return(false)).await;
 }
 
 #[tokio::test]

@@ -10,9 +10,9 @@ use crate::shutdown::RESET_TIME;
 const GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-struct Seeded;
+struct FixedEntropy;
 
-impl Entropy for Seeded {
+impl Entropy for FixedEntropy {
     fn rng(&self) -> rand::rngs::StdRng {
         rand::SeedableRng::seed_from_u64(1)
     }
@@ -20,7 +20,7 @@ impl Entropy for Seeded {
 
 fn supervisor() -> Supervisor {
     let seams = Seams {
-        entropy: Arc::new(Seeded),
+        entropy: Arc::new(FixedEntropy),
         ..Seams::host()
     };
     Supervisor::new(Shutdown::new(GRACE), &seams)
