@@ -45,10 +45,11 @@ impl ReportedProblems {
 
     /// Notes whether the agent of `member` is too old to follow drains.
     pub fn set_outdated(&mut self, member: &ClusterId, is_outdated: bool) {
-        match is_outdated {
-            true => self.outdated.insert(member.clone()),
-            false => self.outdated.remove(member),
-        };
+        if is_outdated {
+            self.outdated.insert(member.clone());
+        } else {
+            self.outdated.remove(member);
+        }
     }
 
     /// The members that are too old to follow drains.
@@ -59,10 +60,11 @@ impl ReportedProblems {
 
     /// Notes whether the agent of `member` follows the priorities of exports.
     pub fn set_follows_priorities(&mut self, member: &ClusterId, follows: bool) {
-        match follows {
-            true => self.without_priorities.remove(member),
-            false => self.without_priorities.insert(member.clone()),
-        };
+        if follows {
+            self.without_priorities.remove(member);
+        } else {
+            self.without_priorities.insert(member.clone());
+        }
     }
 
     /// The members that are too old to follow priorities.

@@ -306,9 +306,10 @@ impl State {
             .flat_map(|trust| trust.denied.iter().map(|key| key.until_ms));
         // The log records the end of an unused token, so that no correction of the clock revives it.
         let tokens = self.tokens.values().map(|token| {
-            match token.used_by.is_none() && token.expires_ms > self.clock_ms {
-                true => token.expires_ms,
-                false => token.deletion_ms(),
+            if token.used_by.is_none() && token.expires_ms > self.clock_ms {
+                token.expires_ms
+            } else {
+                token.deletion_ms()
             }
         });
         drill

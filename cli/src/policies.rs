@@ -53,9 +53,10 @@ pub(crate) fn read_together(paths: &[PathBuf]) -> Result<Vec<Read>> {
     // The second definition of an object is an error.
     let errors: usize = each.iter().map(|one| one.manifests.errors.len()).sum();
     let folder = PathBuf::new();
-    Ok(match manifests.errors.len() > errors {
-        true => each,
-        false => vec![Read { folder, manifests }],
+    Ok(if manifests.errors.len() > errors {
+        each
+    } else {
+        vec![Read { folder, manifests }]
     })
 }
 

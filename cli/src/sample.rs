@@ -96,9 +96,12 @@ pub(crate) fn greeting(service: &str, cluster: &str, address: SocketAddr) -> Arc
 pub(crate) fn served_by_others(site: &Site) -> Option<String> {
     // The sample backends report an unreadable folder.
     let listeners = sample_listeners(site).ok()?;
-    let is_taken = |listener: &SampleListener| match listener.udp {
-        true => std::net::UdpSocket::bind(listener.address).is_err(),
-        false => std::net::TcpListener::bind(listener.address).is_err(),
+    let is_taken = |listener: &SampleListener| {
+        if listener.udp {
+            std::net::UdpSocket::bind(listener.address).is_err()
+        } else {
+            std::net::TcpListener::bind(listener.address).is_err()
+        }
     };
     let taken = listeners.into_iter().filter(is_taken);
     let taken: Vec<String> = taken

@@ -57,9 +57,10 @@ impl ClusterServices {
         let mut has_changed = false;
         for key in keys {
             let service = manifests.services.get(key).filter(|service| is_callable(service));
-            has_changed |= match service.is_some_and(ServiceManifest::fails_over) {
-                true => self.failing_over.insert(key.clone()),
-                false => self.failing_over.remove(key),
+            has_changed |= if service.is_some_and(ServiceManifest::fails_over) {
+                self.failing_over.insert(key.clone())
+            } else {
+                self.failing_over.remove(key)
             };
             let service = service.map(|service| of(service, manifests, cluster));
             has_changed |= match service {

@@ -238,10 +238,11 @@ impl Reconciler {
         };
         for key in self.identities.update(manifests, keys, now_unix_ms, rng) {
             self.identities_changed = true;
-            match self.identities.exports.contains_key(&key) {
-                true => self.unstored.insert(key),
-                false => self.unstored.remove(&key),
-            };
+            if self.identities.exports.contains_key(&key) {
+                self.unstored.insert(key);
+            } else {
+                self.unstored.remove(&key);
+            }
         }
         let inputs = ExportInputs {
             manifests,

@@ -18,9 +18,10 @@ impl Stream {
     /// Opens a stream. With `is_fenced`, the group refuses late writes of earlier streams.
     fn open(is_fenced: bool) -> Self {
         let mut log = Log::busy();
-        let opening = match is_fenced {
-            true => PublishStream::open(&log.state, cluster("west"), 1, describe("west")),
-            false => open("west", 1),
+        let opening = if is_fenced {
+            PublishStream::open(&log.state, cluster("west"), 1, describe("west"))
+        } else {
+            open("west", 1)
         };
         log.done(opening);
         Self {

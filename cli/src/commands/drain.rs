@@ -105,11 +105,14 @@ fn backwards(last: &Drain, accepted_percent: u8, args: args::Undrain) -> Result<
     }
     let steps: BTreeSet<u8> = match args.steps.as_slice() {
         [] => {
-            let mirrored = |step: &u8| match last.lowers_share() {
-                true => (ALL_PERCENT - step)
-                    .saturating_add(accepted_percent)
-                    .min(ALL_PERCENT),
-                false => *step,
+            let mirrored = |step: &u8| {
+                if last.lowers_share() {
+                    (ALL_PERCENT - step)
+                        .saturating_add(accepted_percent)
+                        .min(ALL_PERCENT)
+                } else {
+                    *step
+                }
             };
             last.schedule
                 .steps
@@ -137,9 +140,10 @@ fn backwards(last: &Drain, accepted_percent: u8, args: args::Undrain) -> Result<
 }
 
 fn exit_code(has_succeeded: bool) -> ExitCode {
-    match has_succeeded {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if has_succeeded {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 

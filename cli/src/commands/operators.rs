@@ -27,9 +27,10 @@ pub(crate) async fn run(target: &GlobalOptions, command: Operator) -> Result<()>
     let mut client = BrokerConnector::from_target(target)?.connect().await?;
     match command {
         Operator::Create { name, read_only, out } => {
-            let name = match read_only && !name.is_read_only() {
-                true => format!("{name}{}", OperatorName::READ_ONLY_SUFFIX),
-                false => name.to_string(),
+            let name = if read_only && !name.is_read_only() {
+                format!("{name}{}", OperatorName::READ_ONLY_SUFFIX)
+            } else {
+                name.to_string()
             };
             create(&mut client, &name, &out).await?;
             print_line(&format!(

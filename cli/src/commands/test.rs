@@ -69,15 +69,14 @@ pub(crate) async fn run(
     files: &[PathBuf],
     clusters: &Clusters,
 ) -> Result<ExitCode> {
-    let world = match files.is_empty() {
-        true => {
-            let view = View::gather_in(target, clusters).await?;
-            World::Running {
-                default_from: view.first_context(clusters),
-                view: Box::new(view),
-            }
+    let world = if files.is_empty() {
+        let view = View::gather_in(target, clusters).await?;
+        World::Running {
+            default_from: view.first_context(clusters),
+            view: Box::new(view),
         }
-        false => World::Files(Files::read(files)?),
+    } else {
+        World::Files(Files::read(files)?)
     };
     let mut results = Vec::new();
     for file in tests {

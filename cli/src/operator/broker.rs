@@ -104,12 +104,12 @@ impl BrokerConnector {
     /// even renew itself.
     pub(crate) async fn connect(&self) -> Result<OperatorClient<Channel>> {
         let client = self.dial().await?;
-        let renewed = match self.is_renewal_due() {
-            true => self.renew_with(client.clone(), Self::is_renewal_due).await,
-            false if has_rotation_begun(client.clone()).await => {
-                self.renew_with(client.clone(), |_| true).await
-            }
-            false => Ok(()),
+        let renewed = if self.is_renewal_due() {
+            self.renew_with(client.clone(), Self::is_renewal_due).await
+        } else if has_rotation_begun(client.clone()).await {
+            self.renew_with(client.clone(), |_| true).await
+        } else {
+            Ok(())
         };
 
         if let Err(error) = renewed {

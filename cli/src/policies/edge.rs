@@ -55,9 +55,10 @@ impl EdgeQuery<'_> {
             .find(|one| one.name == *self.gateway)
             .with_context(|| {
                 let names: Vec<_> = gateways.iter().map(|one| &one.name).collect();
-                let advice = match names.is_empty() {
-                    true => "add it with -f".to_owned(),
-                    false => format!("they have {}", shortened_list(&names, NAMED_MAX)),
+                let advice = if names.is_empty() {
+                    "add it with -f".to_owned()
+                } else {
+                    format!("they have {}", shortened_list(&names, NAMED_MAX))
                 };
                 format!(
                     "the files have no Gateway {} that the ingress gateway serves; {advice}",

@@ -55,13 +55,14 @@ impl ExplainedRequest {
         };
         let decided_by = vec![egress.object.to_string()];
         // The sidecar also sees the address and the name in a TLS handshake.
-        let (verdict, status, reason) = match egress.listed.at(request.port).next().is_some() {
-            true => (
+        let (verdict, status, reason) = if egress.listed.at(request.port).next().is_some() {
+            (
                 "depends",
                 None,
                 "the call is refused, unless an entry has its address, or its host for TLS",
-            ),
-            false => ("denied", Some(403), "no entry that counts has this port"),
+            )
+        } else {
+            ("denied", Some(403), "no entry that counts has this port")
         };
         Self {
             verdict,
@@ -202,9 +203,10 @@ pub(super) fn routed(
     let settings = policies.settings(&target.service, target.port.unwrap_or(request.port));
     let of_subset = target.subset.as_ref().and_then(|name| settings.subsets.get(name));
     let policy = of_subset.map_or(&settings.policy, |subset| &subset.policy);
-    let (verdict, status) = match policy.refusal.is_some() && backends.len() == 1 && status.is_none() {
-        true => ("answered", Some(503)),
-        false => (verdict, status),
+    let (verdict, status) = if policy.refusal.is_some() && backends.len() == 1 && status.is_none() {
+        ("answered", Some(503))
+    } else {
+        (verdict, status)
     };
     let timeouts = decision
         .rule
@@ -366,10 +368,13 @@ impl Endpoints {
         match self {
             Self::Unknown { is_defined: true } => Availability::Ready,
             Self::Unknown { is_defined: false } | Self::Missing => Availability::Missing,
-            Self::Planned { .. } => match self.clusters().is_empty() {
-                true => Availability::Down,
-                false => Availability::Ready,
-            },
+            Self::Planned { .. } => {
+                if self.clusters().is_empty() {
+                    Availability::Down
+                } else {
+                    Availability::Ready
+                }
+            }
         }
     }
 

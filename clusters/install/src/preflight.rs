@@ -178,9 +178,10 @@ pub fn mesh(minor: &str, pull_secrets: &[String]) -> Finding {
             "give the pods of each namespace with sidecars a pull secret for this registry, for example through their ServiceAccount",
         );
     }
-    let detail = match needs_webhook(minor) {
-        true => "a webhook of Tombolo adds sidecars to pods",
-        false => "an admission policy adds sidecars to pods",
+    let detail = if needs_webhook(minor) {
+        "a webhook of Tombolo adds sidecars to pods"
+    } else {
+        "an admission policy adds sidecars to pods"
     };
     Finding::pass(CHECK, detail)
 }

@@ -413,9 +413,10 @@ impl Cache {
             for (_, export) in self.exports.iter() {
                 let key = &export.manifest.key;
                 effects.dirty.insert(WorkItem::Service(key.clone()));
-                effects.changes.extend(match was_leaving {
-                    true => self.changes_to_add(key),
-                    false => self.changes_to_remove(key),
+                effects.changes.extend(if was_leaving {
+                    self.changes_to_add(key)
+                } else {
+                    self.changes_to_remove(key)
                 });
             }
         }

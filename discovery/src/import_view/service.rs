@@ -194,10 +194,7 @@ pub(super) fn compute(
     let mut import = Import {
         key: key.clone(),
         spec,
-        ips: match has_address {
-            true => assigned.ips,
-            false => Vec::new(),
-        },
+        ips: if has_address { assigned.ips } else { Vec::new() },
         clusters: clusters
             .into_iter()
             .map(|(cluster, (imported, _))| (cluster, Box::new(imported)))
@@ -343,9 +340,10 @@ fn contributions(
         let member = inputs.watched.members.get(cluster);
         let steering = member.map(|view| view.steering).unwrap_or_default();
         let imported = ImportedCluster {
-            steering: match follows_drains(&record.export.spec) {
-                true => steering,
-                false => steering.undrained(),
+            steering: if follows_drains(&record.export.spec) {
+                steering
+            } else {
+                steering.undrained()
             },
             ports: serves.iter().map(|(port, _)| port.clone()).collect(),
             slices,
@@ -589,12 +587,13 @@ fn usable(
         return Usable;
     }
     let why = "internalTrafficPolicy is Local, so clients use only endpoints on their own node";
-    match clusters.iter().any(|exporter| beyond(&exporter)) {
-        true => PartlyUsable(format!(
+    if clusters.iter().any(|exporter| beyond(&exporter)) {
+        PartlyUsable(format!(
             "{why}: only pods on a node with a gateway can use this service"
-        )),
-        false => Pending(format!(
+        ))
+    } else {
+        Pending(format!(
             "{why}, and none is in this cluster; set it to Cluster in the Services of the exporting clusters"
-        )),
+        ))
     }
 }

@@ -288,11 +288,12 @@ impl Forwarder {
             result.ok()
         };
 
-        match turn.is_probe {
-            true => tokio::spawn(timeout(TOTAL_TIMEOUT, asking))
+        if turn.is_probe {
+            tokio::spawn(timeout(TOTAL_TIMEOUT, asking))
                 .map(|result| result.ok()?.ok()?)
-                .boxed(),
-            false => asking.boxed(),
+                .boxed()
+        } else {
+            asking.boxed()
         }
     }
 }

@@ -110,9 +110,10 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         local_first,
         layout,
     } = config;
-    let listen_on = match own_ports {
-        true => ListenOn::Own(section.listen.ip()),
-        false => ListenOn::Imports,
+    let listen_on = if own_ports {
+        ListenOn::Own(section.listen.ip())
+    } else {
+        ListenOn::Imports
     };
     let drain_time = section.drain_time();
 
@@ -268,9 +269,10 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
 /// With `own_ports`, the gateway stays ready while it drains.
 fn shutdown_phases(shutdown: &Shutdown, own_ports: bool, drain_time: Duration) -> ShutdownPhases {
     ShutdownPhases {
-        unready: match own_ports {
-            true => Shutdown::new(drain_time),
-            false => shutdown.clone(),
+        unready: if own_ports {
+            Shutdown::new(drain_time)
+        } else {
+            shutdown.clone()
         },
         work: shutdown.clone(),
     }

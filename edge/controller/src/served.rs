@@ -134,9 +134,10 @@ impl Built {
         let ingress = review.ingress.as_ref();
         let name = document.and_then(|own| short_name(&format!("{}-{class}", own.name)));
         let name = name.as_ref().unwrap_or(&gateway.name.name).to_string();
-        let account = match ingress.is_some_and(Ingress::is_usual) {
-            true => ISTIO_ACCOUNT.to_owned(),
-            false => name.clone(),
+        let account = if ingress.is_some_and(Ingress::is_usual) {
+            ISTIO_ACCOUNT.to_owned()
+        } else {
+            name.clone()
         };
 
         let namespace = gateway.name.namespace.as_str();

@@ -131,21 +131,17 @@ impl Directions {
         let mut ended = true;
 
         for is_back in [self.is_back_first, !self.is_back_first] {
-            let forwarded = match is_back {
-                true => self
-                    .back
-                    .poll_forward(cx, b, a, &|event| observe(Party::Server, event))?,
-                false => self
-                    .forth
-                    .poll_forward(cx, a, b, &|event| observe(Party::Client, event))?,
+            let forwarded = if is_back {
+                self.back
+                    .poll_forward(cx, b, a, &|event| observe(Party::Server, event))?
+            } else {
+                self.forth
+                    .poll_forward(cx, a, b, &|event| observe(Party::Client, event))?
             };
             ended &= forwarded.is_ready();
         }
 
-        match ended {
-            true => Poll::Ready(Ok(())),
-            false => Poll::Pending,
-        }
+        if ended { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     /// Ready when a side that is not being read has been reset.

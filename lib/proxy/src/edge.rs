@@ -271,9 +271,10 @@ impl Edge {
         };
 
         let steps = async {
-            let limit = match self.is_proxy(address) {
-                true => &self.of_proxies,
-                false => &self.of_clients,
+            let limit = if self.is_proxy(address) {
+                &self.of_proxies
+            } else {
+                &self.of_clients
             };
             let _permit = Permit::new(&upstream.process, limit, source_of(address.ip()))?;
             self.serve_client(client, limit, connection).await

@@ -230,9 +230,10 @@ impl Inbound {
         let policy = self.policy();
         let connects_early = caller.content == Content::ConfirmedConnection
             && (self.admitter(caller, client, policy.as_deref())).allows_any_connection();
-        let connected = match connects_early {
-            true => self.connect(client).await.map(Box::new).map(Some),
-            false => Ok(None),
+        let connected = if connects_early {
+            self.connect(client).await.map(Box::new).map(Some)
+        } else {
+            Ok(None)
         };
 
         let stream = incoming.reply(connected.is_ok()).await;

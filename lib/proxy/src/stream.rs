@@ -24,9 +24,10 @@ pub(crate) fn of_tls(session: impl Into<TlsStream<ReadAhead<Stream>>>) -> Stream
 
 /// `stream`, whose first bytes are read again.
 pub(crate) fn rewound(unread: BytesMut, stream: Stream) -> Stream {
-    match unread.is_empty() {
-        true => stream,
-        false => Stream::Other(Box::new(Layer::new(stream, Unread(unread), |io| Some(io)))),
+    if unread.is_empty() {
+        stream
+    } else {
+        Stream::Other(Box::new(Layer::new(stream, Unread(unread), |io| Some(io))))
     }
 }
 

@@ -29,9 +29,10 @@ pub fn service(choice: u8) -> ServiceKey {
 
 pub fn spec(choice: u8, variant: u8) -> v1::ServiceSpec {
     let is_headless = usize::from(choice) % SERVICES.len() == SERVICES.len() - 1;
-    let service_type = match is_headless {
-        true => v1::ServiceType::Headless,
-        false => v1::ServiceType::ClusterSetIp,
+    let service_type = if is_headless {
+        v1::ServiceType::Headless
+    } else {
+        v1::ServiceType::ClusterSetIp
     };
     v1::ServiceSpec {
         service_type: service_type.into(),

@@ -138,11 +138,12 @@ fn http_route(rng: &mut StdRng) -> Value {
     let backend = |rng: &mut StdRng| {
         let service = any(&SERVICES, rng);
         let weight = rng.random_range(0..10);
-        match rng.random_bool(0.5) {
-            true => json!({ "name": service, "port": PORT, "weight": weight }),
-            false => json!({
+        if rng.random_bool(0.5) {
+            json!({ "name": service, "port": PORT, "weight": weight })
+        } else {
+            json!({
                 "group": "mesh.tombolo.io", "kind": "Subset", "name": format!("{service}/{}", any(&SUBSETS, rng)), "weight": weight,
-            }),
+            })
         }
     };
     let rule = |rng: &mut StdRng| {

@@ -346,9 +346,10 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::RotateRootRequest>,
     ) -> Result<Response<v1::RotateRootReply>, Status> {
-        let name = match request.get_ref().step == i32::from(v1::rotate_root_request::Step::Status) {
-            true => operator(&self.broker, &request)?,
-            false => administrator(&self.broker, &request).await?,
+        let name = if request.get_ref().step == i32::from(v1::rotate_root_request::Step::Status) {
+            operator(&self.broker, &request)?
+        } else {
+            administrator(&self.broker, &request).await?
         };
         self.rotate(&name, request.into_inner()).await.map(Response::new)
     }

@@ -342,18 +342,17 @@ impl Stream {
             .iter()
             .any(|effect| matches!(effect, RequestEffect::LeaseRenewal));
         let renewed = is_alive && self.broker.renewals.renew(&self.cluster).await;
-        let committed = match commands.is_empty() {
-            true => CommitResult {
+        let committed = if commands.is_empty() {
+            CommitResult {
                 outcomes: Vec::new(),
                 index: 0,
-            },
-            false => {
-                let proposed = self
-                    .broker
-                    .group
-                    .propose_large(commands, &*self.broker.seams.clock);
-                proposed.await.map_err(group_status)?
             }
+        } else {
+            let proposed = self
+                .broker
+                .group
+                .propose_large(commands, &*self.broker.seams.clock);
+            proposed.await.map_err(group_status)?
         };
         if effects
             .iter()

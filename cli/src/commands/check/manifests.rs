@@ -55,9 +55,10 @@ pub(super) fn check_documents(folder: &Path, manifests: &Manifests, findings: &m
         let denies = policies.any(|policy| {
             policy.problem.is_some() && (&policy.file, policy.line) == (&error.file, error.line)
         });
-        let advice = match denies {
-            true => "an agent that has read a valid version keeps that one",
-            false => "the agent ignores this document",
+        let advice = if denies {
+            "an agent that has read a valid version keeps that one"
+        } else {
+            "the agent ignores this document"
         };
         policies::report_mistakes(
             &location(&error.file, error.line),
@@ -107,9 +108,10 @@ pub(super) fn check_documents(folder: &Path, manifests: &Manifests, findings: &m
 
 /// The place of a finding that concerns several documents.
 pub(super) fn described(folder: &Path) -> String {
-    match folder.as_os_str().is_empty() {
-        true => "the files".to_owned(),
-        false => folder.display().to_string(),
+    if folder.as_os_str().is_empty() {
+        "the files".to_owned()
+    } else {
+        folder.display().to_string()
     }
 }
 

@@ -150,9 +150,10 @@ fn pods<'a>(
         let about = format!("{} in {context}/{namespace}", shortened_list(&names, NAMED_MAX));
         let advice =
             format!("`tombolo get meshed --context {context} --namespace {namespace}` lists all pods");
-        match is_problem {
-            true => findings.problem(about, note, advice),
-            false => findings.warning(about, note, advice),
+        if is_problem {
+            findings.problem(about, note, advice)
+        } else {
+            findings.warning(about, note, advice)
         }
     }
 }

@@ -163,9 +163,10 @@ impl Preview {
 
             [one.service.clone(), one.ready.to_string(), receivers, note]
         });
-        let mut lines = vec![match self.services.is_empty() {
-            true => format!("{} exports no service", self.cluster),
-            false => table(["SERVICE", "READY PODS", "GOES TO", "NOTE"], rows),
+        let mut lines = vec![if self.services.is_empty() {
+            format!("{} exports no service", self.cluster)
+        } else {
+            table(["SERVICE", "READY PODS", "GOES TO", "NOTE"], rows)
         }];
         lines.push(String::new());
         for one in &self.services {
@@ -195,16 +196,17 @@ impl Preview {
                 "routes and own names were not checked in {clusters}; name each Kubernetes cluster with --context"
             ));
         }
-        lines.push(match self.is_possible {
-            true => paint(Tone::Good, &format!("{} can be drained", self.cluster)),
-            false => paint(
+        lines.push(if self.is_possible {
+            paint(Tone::Good, &format!("{} can be drained", self.cluster))
+        } else {
+            paint(
                 Tone::Bad,
                 &format!(
                     "{} cannot be drained: {}",
                     self.cluster,
                     self.obstacles.join("; ")
                 ),
-            ),
+            )
         });
         lines.join("\n")
     }

@@ -81,9 +81,12 @@ pub(crate) async fn run(target: &GlobalOptions, args: ExplainRequest) -> Result<
         }
     };
     // The brokers alone do not know what a cluster sees.
-    let view = view.and_then(|view| match view.observed.is_empty() {
-        true => view.of_cluster(&from).map(drop).map(|()| view),
-        false => Ok(view),
+    let view = view.and_then(|view| {
+        if view.observed.is_empty() {
+            view.of_cluster(&from).map(drop).map(|()| view)
+        } else {
+            Ok(view)
+        }
     });
     let view = match view {
         Err(error) if files.is_some() => {

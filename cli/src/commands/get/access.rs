@@ -113,13 +113,15 @@ fn as_table(items: &[AccessItem]) -> String {
             format!("{service}:{}", item.port),
             item.cluster.clone(),
             text_or_dash(item.method.as_deref().unwrap_or_default()),
-            match item.refused {
-                true => paint(Tone::Bad, format!("{status} refused").trim_start()),
-                false => text_or_dash(&status),
+            if item.refused {
+                paint(Tone::Bad, format!("{status} refused").trim_start())
+            } else {
+                text_or_dash(&status)
             },
-            match item.mtls {
-                true => paint(Tone::Good, "yes"),
-                false => paint(Tone::Warn, "no"),
+            if item.mtls {
+                paint(Tone::Good, "yes")
+            } else {
+                paint(Tone::Warn, "no")
             },
             item.calls.to_string(),
             format!("{:.1}", item.mean_ms),

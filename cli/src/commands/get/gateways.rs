@@ -155,11 +155,12 @@ fn text(listing: &Listing) -> String {
         ],
         rows,
     );
-    match problems.is_empty() {
-        true => listeners,
-        false => format!(
+    if problems.is_empty() {
+        listeners
+    } else {
+        format!(
             "{listeners}\n\n{}",
             table(["CLUSTER", "GATEWAY", "PROBLEM"], problems)
-        ),
+        )
     }
 }

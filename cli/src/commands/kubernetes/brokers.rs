@@ -269,9 +269,12 @@ async fn start_all(
             let seed = seed(connector, *id, addresses.api, addresses.peer, out).await?;
             seed_broker(cluster, options, *id, *addresses, &seed, progress).await
         };
-        result.with_context(|| match started.contains(id) && all.len() > 1 {
-            true => format!("broker {id} did not become ready, so the other brokers were not changed and keep running. If its disk or node is permanently lost, run `tombolo broker remove --id {id}`, then run this command again"),
-            false => format!("broker {id} did not become ready; run this command again"),
+        result.with_context(|| {
+            if started.contains(id) && all.len() > 1 {
+                format!("broker {id} did not become ready, so the other brokers were not changed and keep running. If its disk or node is permanently lost, run `tombolo broker remove --id {id}`, then run this command again")
+            } else {
+                format!("broker {id} did not become ready; run this command again")
+            }
         })?;
         delete_seed(out, *id)?;
 

@@ -167,13 +167,17 @@ pub(super) fn finish(
         dns_by_hand,
         resolves,
     };
-    print(target.output, "join", &outcome, |outcome| match is_refused {
-        true => "the cluster cannot join, because checks failed; nothing changed".to_owned(),
-        false => summary(outcome, request),
+    print(target.output, "join", &outcome, |outcome| {
+        if is_refused {
+            "the cluster cannot join, because checks failed; nothing changed".to_owned()
+        } else {
+            summary(outcome, request)
+        }
     })?;
-    Ok(match is_refused {
-        true => ExitCode::FAILURE,
-        false => ExitCode::SUCCESS,
+    Ok(if is_refused {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
     })
 }
 

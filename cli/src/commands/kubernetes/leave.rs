@@ -129,9 +129,10 @@ pub(crate) async fn release_pods(namespace: &tombolo_clusterset::Namespace, canc
     let client = tombolo_kubernetes::client().await?;
     let mut progress = ProgressLines { dry_run: false };
 
-    match cancel {
-        true => node_mode::set_release(client, namespace.as_str(), false).await?,
-        false => node_mode::release_pods(client, namespace.as_str(), &mut progress).await?,
+    if cancel {
+        node_mode::set_release(client, namespace.as_str(), false).await?;
+    } else {
+        node_mode::release_pods(client, namespace.as_str(), &mut progress).await?;
     }
     Ok(())
 }

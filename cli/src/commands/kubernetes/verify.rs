@@ -185,9 +185,10 @@ async fn link_failures(site: &Site, args: &Clusters) -> BTreeMap<String, String>
 
 fn text(items: &[Item]) -> String {
     let rows = items.iter().map(|item| {
-        let result = match item.passed {
-            true => paint(Tone::Good, "ok"),
-            false => paint(Tone::Bad, "failed"),
+        let result = if item.passed {
+            paint(Tone::Good, "ok")
+        } else {
+            paint(Tone::Bad, "failed")
         };
         let detail = item.error.clone().unwrap_or_else(|| describe(item.figures));
         let to = item.to.clone().unwrap_or_else(|| "another".to_owned());

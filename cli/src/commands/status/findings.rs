@@ -225,17 +225,18 @@ fn agent_findings(view: &View) -> Vec<Finding> {
         let inspect = &observed.inspect;
         // If no broker answers this command either, that is reported above.
         if !observed.snapshot.fresh && view.source.from == From::Broker {
-            findings.push(match shares_a_root(view.records.trust.as_ref(), &observed.snapshot.roots) {
-                true => Finding::problem(
+            findings.push(if shares_a_root(view.records.trust.as_ref(), &observed.snapshot.roots) {
+                Finding::problem(
                     about,
                     "its agent cannot reach a broker and uses its last snapshot",
                     "check the network between the agent and the brokers",
-                ),
-                false => Finding::problem(
+                )
+            } else {
+                Finding::problem(
                     about,
                     "its agent trusts no root of the brokers, and uses its last snapshot",
                     "if the brokers were restored, use a back-up from after the last `tombolo ca rotate`; otherwise run `tombolo leave --evicted` for the cluster, and join it with a new token",
-                ),
+                )
             });
         }
         findings.extend(services::unused_manifests(observed));

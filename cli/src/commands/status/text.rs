@@ -68,9 +68,10 @@ pub(super) fn text(status: &Status) -> String {
                     || "never confirmed".to_owned(),
                     |age| format!("{} old", format_duration(age)),
                 );
-                let cause = match status.has_asked_brokers {
-                    true => "no broker answers",
-                    false => "not asked",
+                let cause = if status.has_asked_brokers {
+                    "no broker answers"
+                } else {
+                    "not asked"
                 };
                 format!(
                     "{}: {cause}; showing the view of the agent of {by}, {age}",

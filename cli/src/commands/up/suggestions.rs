@@ -13,9 +13,10 @@ use crate::site::Site;
 const DEFAULT_DATA_DIR: &str = ".tombolo";
 
 pub(super) fn text(target: &GlobalOptions, sites: &[Site], observed: &[ObservedCluster]) -> String {
-    let data_dir = match target.data_dir == Path::new(DEFAULT_DATA_DIR) {
-        true => String::new(),
-        false => format!(" --data-dir {}", target.data_dir.display()),
+    let data_dir = if target.data_dir == Path::new(DEFAULT_DATA_DIR) {
+        String::new()
+    } else {
+        format!(" --data-dir {}", target.data_dir.display())
     };
     let Some((site, observed)) = sites.first().zip(observed.first()) else {
         return String::new();
@@ -32,9 +33,10 @@ pub(super) fn text(target: &GlobalOptions, sites: &[Site], observed: &[ObservedC
         format!("tombolo drill run --kind service-down --target {exporter} --service {service}{data_dir}"),
     ];
 
-    let unset_hint = match target.is_remote() {
-        true => "\n  unset TOMBOLO_BROKER TOMBOLO_IDENTITY          # they select another clusterset",
-        false => "",
+    let unset_hint = if target.is_remote() {
+        "\n  unset TOMBOLO_BROKER TOMBOLO_IDENTITY          # they select another clusterset"
+    } else {
+        ""
     };
     format!("\nTry:{unset_hint}\n  {}\n", lines.join("\n  "))
 }

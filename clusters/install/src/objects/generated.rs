@@ -230,9 +230,10 @@ fn variants(condition: &str, without: &str, with: &str) -> String {
     let mut common = vec![vec![0_usize; with.len() + 1]; without.len() + 1];
     for a in (0..without.len()).rev() {
         for b in (0..with.len()).rev() {
-            common[a][b] = match without[a] == with[b] {
-                true => common[a + 1][b + 1] + 1,
-                false => common[a + 1][b].max(common[a][b + 1]),
+            common[a][b] = if without[a] == with[b] {
+                common[a + 1][b + 1] + 1
+            } else {
+                common[a + 1][b].max(common[a][b + 1])
             };
         }
     }

@@ -115,9 +115,10 @@ pub async fn check(cluster: &Cluster, request: &LeaveRequest) -> Result<Departur
     leave_plan::check(&installed, &exports, request.purge, standing)
         .map_err(|reason| Error::Refused { reason })?;
 
-    let warning = match installed.mesh {
-        true => stranded_sidecars(cluster).await?,
-        false => None,
+    let warning = if installed.mesh {
+        stranded_sidecars(cluster).await?
+    } else {
+        None
     };
     if let Some(problem) = &warning
         && !request.force

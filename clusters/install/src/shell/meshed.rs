@@ -715,9 +715,10 @@ impl Reader<'_> {
     }
 
     fn failed(&self, doing: &str, error: &kube::Error) -> Error {
-        let hint = match is_forbidden(error) && self.scope.namespace.is_none() {
-            true => ". With `--namespace NAME`, permissions in that namespace are enough",
-            false => "",
+        let hint = if is_forbidden(error) && self.scope.namespace.is_none() {
+            ". With `--namespace NAME`, permissions in that namespace are enough"
+        } else {
+            ""
         };
         Error::Api {
             doing: doing.to_owned(),

@@ -157,9 +157,10 @@ fn desired(input: &PlanInput<'_>, state: &ImportState) -> Option<BTreeMap<String
         .collect();
     let clusters = state.import.clusters.keys();
     let mirrored = clusters.flat_map(|cluster| mirrored_slices(inputs, cluster));
-    let of_pod = match is_available(input, &input.pod.name) {
-        true => gateway_slices(inputs, &stand_ins, input.pod, input.served_ports),
-        false => Vec::new(),
+    let of_pod = if is_available(input, &input.pod.name) {
+        gateway_slices(inputs, &stand_ins, input.pod, input.served_ports)
+    } else {
+        Vec::new()
     };
     // Without a broker, this replica may not know about withdrawn clusters. The leader lists the current clusters in the
     // ServiceImport status. Slices for other clusters are not written, because the leader would delete them again.

@@ -71,11 +71,12 @@ impl Replica {
                 has_ready_endpoint: false,
             }),
         };
-        let mut replica_role = match self.leads {
-            true => ReplicaRole::Leader {
+        let mut replica_role = if self.leads {
+            ReplicaRole::Leader {
                 allocator: &mut self.allocator,
-            },
-            false => ReplicaRole::Standby { leader_overdue },
+            }
+        } else {
+            ReplicaRole::Standby { leader_overdue }
         };
         plan(&input, &mut replica_role)
     }

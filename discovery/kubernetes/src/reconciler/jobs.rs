@@ -240,14 +240,13 @@ impl Reconciler {
             !is_of_address || is_address_lost(refusal)
         };
         let has_service = self.cache.owned_objects(key).derived.is_some();
-        let rejected = self
-            .refusals
-            .get(key)
-            .filter(is_final)
-            .map(|(refusal, _)| match has_service {
-                true => AssignmentProblem::Refused(format!("its Service here cannot be changed: {refusal}")),
-                false => AssignmentProblem::Pending(format!("this cluster gives it no address: {refusal}")),
-            });
+        let rejected = self.refusals.get(key).filter(is_final).map(|(refusal, _)| {
+            if has_service {
+                AssignmentProblem::Refused(format!("its Service here cannot be changed: {refusal}"))
+            } else {
+                AssignmentProblem::Pending(format!("this cluster gives it no address: {refusal}"))
+            }
+        });
         let refused_write = || {
             let refusal = self.refused_writes.get(key)?;
             let why = format!("its EndpointSlices here cannot be written: {refusal}");

@@ -182,9 +182,10 @@ impl ScaledExport {
             .reading
             .as_ref()
             .is_some_and(|one| one.workload.replicas == self.ready);
-        let every = match is_settled && self.floor.memory.cover == 0 {
-            true => READ_CALM_EVERY,
-            false => READ_BUSY_EVERY,
+        let every = if is_settled && self.floor.memory.cover == 0 {
+            READ_CALM_EVERY
+        } else {
+            READ_BUSY_EVERY
         };
 
         let is_due = self.read_at.is_none_or(|at| now >= at + every)

@@ -329,9 +329,10 @@ impl Candidate {
 /// Returns the time limit of a round. A slow round raises it, so that a busy API server does not prevent every election.
 /// `rest` is the remaining time of this replica's lease.
 fn round_limit(was_slow: bool, duration: Duration, rest: Option<Duration>) -> Duration {
-    match was_slow || duration > LEASE_DURATION {
-        true => rest.unwrap_or(renew_deadline(duration)).max(REQUEST_TIMEOUT),
-        false => REQUEST_TIMEOUT,
+    if was_slow || duration > LEASE_DURATION {
+        rest.unwrap_or(renew_deadline(duration)).max(REQUEST_TIMEOUT)
+    } else {
+        REQUEST_TIMEOUT
     }
 }
 

@@ -88,16 +88,17 @@ fn addresses(spec: &Value, status: &Value) -> Vec<(&'static str, String)> {
     let text = |kind, value: &Value| Some((kind, value.as_str()?.to_owned()));
     let of_balancer =
         |one: &Value| text("IPAddress", &one["ip"]).or_else(|| text("Hostname", &one["hostname"]));
-    match spec["type"] == "LoadBalancer" {
-        true => (items(&status["loadBalancer"]["ingress"])
+    if spec["type"] == "LoadBalancer" {
+        (items(&status["loadBalancer"]["ingress"])
             .iter()
             .filter_map(of_balancer))
         .take(ADDRESSES_MAX)
-        .collect(),
-        false => items(&spec["clusterIPs"])
+        .collect()
+    } else {
+        items(&spec["clusterIPs"])
             .iter()
             .filter_map(|ip| text("IPAddress", ip))
-            .collect(),
+            .collect()
     }
 }
 

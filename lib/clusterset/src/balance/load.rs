@@ -291,9 +291,10 @@ mod tests {
             let mut counts = [0.0; 2];
             while self.now < end {
                 let share = self.loads[0].share_against(&self.loads[1], self.now);
-                let (chosen, sample) = match self.rng.random::<f32>() < share {
-                    true => (0, first()),
-                    false => (1, success(self.usual)),
+                let (chosen, sample) = if self.rng.random::<f32>() < share {
+                    (0, first())
+                } else {
+                    (1, success(self.usual))
                 };
                 self.loads[chosen].observe(sample, self.now);
                 counts[chosen] += 1.0;

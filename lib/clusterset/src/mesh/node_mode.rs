@@ -164,10 +164,12 @@ impl NodePod {
         confirmed_at: Option<Versions>,
     ) -> Option<Self> {
         self.is_requested = self.asks_for_proxy(own, agents);
-        self.decided_at = match self.is_requested {
-            true => Some(self.watched_at(own, agents)),
-            false if self.expects_proxy() => Some(confirmed_at?),
-            false => confirmed_at,
+        self.decided_at = if self.is_requested {
+            Some(self.watched_at(own, agents))
+        } else if self.expects_proxy() {
+            Some(confirmed_at?)
+        } else {
+            confirmed_at
         };
         Some(self)
     }
@@ -189,9 +191,10 @@ impl NodePod {
             }),
             (own, new) => own.or(new),
         };
-        let ticket = match listed.is_requested == is_requested {
-            true => listed.ticket.clone(),
-            false => self.ticket.clone(),
+        let ticket = if listed.is_requested == is_requested {
+            listed.ticket.clone()
+        } else {
+            self.ticket.clone()
         };
 
         if listed.version >= self.version {

@@ -252,9 +252,10 @@ impl Drain {
 
     /// Ends the drain.
     pub fn finish(&mut self, end: End) {
-        let unproven = match end == End::Completed && self.schedule.rules >= Rules::AllAnswers {
-            true => judge::unproven(self),
-            false => BTreeSet::new(),
+        let unproven = if end == End::Completed && self.schedule.rules >= Rules::AllAnswers {
+            judge::unproven(self)
+        } else {
+            BTreeSet::new()
         };
 
         for tally in &mut self.tallies {

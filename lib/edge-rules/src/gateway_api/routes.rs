@@ -88,9 +88,12 @@ impl Route {
             .as_ref()
             .map_or(Ok(Vec::new()), Vec::<String>::deserialize);
         let hosts = hosts.map_err(|error| format!("spec.hostnames cannot be read: {error}"));
-        let hosts = hosts.and_then(|all| match all.is_empty() {
-            true => Ok(vec![Hostname::any()]),
-            false => all.iter().map(|name| Hostname::parse(name)).collect(),
+        let hosts = hosts.and_then(|all| {
+            if all.is_empty() {
+                Ok(vec![Hostname::any()])
+            } else {
+                all.iter().map(|name| Hostname::parse(name)).collect()
+            }
         });
         let kind = match document.kind {
             "GRPCRoute" => Kind::GrpcRoute,
@@ -334,9 +337,10 @@ fn places(
             places.push(at);
         }
     }
-    match places.is_empty() {
-        true => Err(Fault::new(best.1, best.2)),
-        false => Ok(places),
+    if places.is_empty() {
+        Err(Fault::new(best.1, best.2))
+    } else {
+        Ok(places)
     }
 }
 
@@ -363,15 +367,16 @@ fn usable_rules(
             )),
         }
     };
-    let check_mirror = |backend: &Backend| match context.targets.contains_key(&backend.service) {
-        true => {
+    let check_mirror = |backend: &Backend| {
+        if context.targets.contains_key(&backend.service) {
             let text = format!(
                 "{} has a BackendTLSPolicy, so it gets no mirrored requests",
                 backend.service
             );
             Err(Fault::new("UnsupportedProtocol", text))
+        } else {
+            check(backend)
         }
-        false => check(backend),
     };
     for rule in route.table.entries.iter().map(|entry| &entry.rule) {
         let backends = rule.action.backends().iter().map(|one| (one, check(one)));

@@ -32,11 +32,12 @@ static GRPC_NAMES: [HeaderName; 5] = [
 const UNSENDABLE: &AsciiSet = &AsciiSet::EMPTY.add(b'"').add(b'<').add(b'>').add(b'`');
 
 pub(crate) fn of_h2(error: h2::Error) -> io::Error {
-    match error.is_io() {
-        true => error
+    if error.is_io() {
+        error
             .into_io()
-            .unwrap_or_else(|| io::ErrorKind::ConnectionReset.into()),
-        false => io::Error::other(error),
+            .unwrap_or_else(|| io::ErrorKind::ConnectionReset.into())
+    } else {
+        io::Error::other(error)
     }
 }
 
@@ -127,9 +128,10 @@ pub(crate) fn request(head: &RequestHead) -> Option<Request<()>> {
         .or_else(|_| percent_encode(&head.path, UNSENDABLE).to_string().try_into())
         .ok();
 
-    let authority = match head.authority.is_empty() {
-        true => Bytes::from_static(b"localhost"),
-        false => head.authority.clone(),
+    let authority = if head.authority.is_empty() {
+        Bytes::from_static(b"localhost")
+    } else {
+        head.authority.clone()
     };
     parts.authority = Some(Authority::from_maybe_shared(authority).ok()?);
 

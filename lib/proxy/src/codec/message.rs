@@ -331,9 +331,10 @@ impl RequestHead {
 
         let others = query.split('&').filter(|pair| parameter(pair, name).is_none());
         let others: Vec<&str> = others.collect();
-        let path = match others.is_empty() {
-            true => self.path().to_owned(),
-            false => format!("{}?{}", self.path(), others.join("&")),
+        let path = if others.is_empty() {
+            self.path().to_owned()
+        } else {
+            format!("{}?{}", self.path(), others.join("&"))
         };
         self.path = path.into();
     }

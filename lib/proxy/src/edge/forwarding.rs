@@ -56,9 +56,10 @@ pub(super) fn prepare(
             .for_each(|value| head.headers.set_owned(name, value));
     }
 
-    let chain = match client == peer {
-        true => peer.to_string(),
-        false => format!("{client}, {peer}"),
+    let chain = if client == peer {
+        peer.to_string()
+    } else {
+        format!("{client}, {peer}")
     };
     head.headers.set_owned(FOR, chain.into());
     head.headers

@@ -322,9 +322,10 @@ impl Exchange<'_> {
 
         let is_head_request = self.head.is("HEAD");
         self.reply.answer(answer, is_head_request).await?;
-        Ok(match self.reply.keeps_alive() {
-            true => NextStep::Continue,
-            false => NextStep::Close,
+        Ok(if self.reply.keeps_alive() {
+            NextStep::Continue
+        } else {
+            NextStep::Close
         })
     }
 }

@@ -71,13 +71,14 @@ impl Caller {
         let began = process.now();
         let handshake = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
-            match may_be_foreign && !mtls::is_own(&start.client_hello()) {
-                true => foreign::accept(process, start)
+            if may_be_foreign && !mtls::is_own(&start.client_hello()) {
+                foreign::accept(process, start)
                     .await
-                    .map(|(stream, id)| (Incoming::Open(stream), Self::of_foreign(id))),
-                false => mtls::accept(&process.identity, start, is_granted)
+                    .map(|(stream, id)| (Incoming::Open(stream), Self::of_foreign(id)))
+            } else {
+                mtls::accept(&process.identity, start, is_granted)
                     .await
-                    .map(|(incoming, session)| (incoming, Self::of_session(process, session, began))),
+                    .map(|(incoming, session)| (incoming, Self::of_session(process, session, began)))
             }
         };
 

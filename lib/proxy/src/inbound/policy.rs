@@ -137,9 +137,10 @@ impl PolicyCache {
 
         // If another request was faster, its limiters have begun to count and must stay.
         let found = self.0.compare_and_swap(&old, Some(Arc::clone(&policy)));
-        match found.as_ref().map(Arc::as_ptr) == old.as_ref().map(Arc::as_ptr) {
-            true => Some(policy),
-            false => self.current(process, application),
+        if found.as_ref().map(Arc::as_ptr) == old.as_ref().map(Arc::as_ptr) {
+            Some(policy)
+        } else {
+            self.current(process, application)
         }
     }
 }

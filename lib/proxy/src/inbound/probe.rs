@@ -205,9 +205,10 @@ fn request_target(written: &str) -> String {
 
     let mut target = String::from("/");
     for byte in path.bytes() {
-        match is_plain(byte) && !further.contains(&byte) {
-            true => target.push(byte.into()),
-            false => target.extend([format!("%{byte:02X}")]),
+        if is_plain(byte) && !further.contains(&byte) {
+            target.push(byte.into());
+        } else {
+            target.extend([format!("%{byte:02X}")]);
         }
     }
 

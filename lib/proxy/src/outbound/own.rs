@@ -165,9 +165,10 @@ async fn find_callee(process: &Process, server: &Server) -> Result<Callee, Strin
         .snapshots
         .current()
         .is_some_and(|snapshot| snapshot.services.contains_key(&service));
-    let scope = match is_here && !named.is_of_clusterset() {
-        true => Scope::Cluster,
-        false => Scope::Clusterset,
+    let scope = if is_here && !named.is_of_clusterset() {
+        Scope::Cluster
+    } else {
+        Scope::Clusterset
     };
 
     Ok(Callee::Service(PortId::tcp(scope, service, named.port)))

@@ -381,9 +381,10 @@ impl<'r> Router<'r> {
 pub(crate) fn edge_port(snapshot: &Snapshot, backend: &Backend, is_of_istio: bool, called: u16) -> PortId {
     let service = |scope| snapshot.service(scope, &backend.service);
     let fails_over = (is_of_istio || backend.subset.is_some()) && service(Scope::Clusterset).is_some();
-    let scope = match fails_over || backend.kind == BackendKind::Import {
-        true => Scope::Clusterset,
-        false => Scope::Cluster,
+    let scope = if fails_over || backend.kind == BackendKind::Import {
+        Scope::Clusterset
+    } else {
+        Scope::Cluster
     };
     let only = service(scope).and_then(|service| match service.spec.ports.as_slice() {
         [only] => Some(only.port),
@@ -423,9 +424,10 @@ pub(crate) fn edge_version(target: &HttpTarget, head: &RequestHead, client: Vers
         .is_some_and(|rule| rule.object.kind == Kind::GrpcRoute);
     let wants_http2 =
         is_grpc || is_grpc_route || target.port.is_http2 || target.policy().wants_http2 == Some(true);
-    match wants_http2 && head.upgrade.is_none() {
-        true => Version::Http2,
-        false => Version::Http1,
+    if wants_http2 && head.upgrade.is_none() {
+        Version::Http2
+    } else {
+        Version::Http1
     }
 }
 

@@ -142,9 +142,10 @@ impl<'t> FlowRecord<'t> {
 
     /// Counts the flow in the metrics as connected to `endpoint`.
     pub(crate) fn count_backend(&mut self, endpoint: &EndpointLabels, attempts: usize) {
-        let path = match endpoint.cluster == self.telemetry.process.cluster {
-            true => Some(endpoint.security),
-            false => Some(Security::Tunnel),
+        let path = if endpoint.cluster == self.telemetry.process.cluster {
+            Some(endpoint.security)
+        } else {
+            Some(Security::Tunnel)
         };
         let after = self.after();
         tracing::debug!(flow = %self.info.callee, client = %self.info.client, ?endpoint, ?after, "flow connected");
@@ -167,9 +168,10 @@ impl<'t> FlowRecord<'t> {
 
         if let Some(ticket) = self.judged {
             let greets = |port| self.telemetry.ledger.lock().greeters.contains(&port);
-            let outcome = match self.service_port().is_some_and(greets) {
-                true => CallClass::Silence,
-                false => CallClass::Success,
+            let outcome = if self.service_port().is_some_and(greets) {
+                CallClass::Silence
+            } else {
+                CallClass::Success
             };
 
             self.telemetry.note_judged(ticket, |call| {

@@ -162,9 +162,10 @@ pub(super) async fn identify(session: &mut server::TlsStream<ReadAhead<Stream>>)
     let protocol = state.alpn_protocol().map(<[u8]>::to_vec);
 
     let is_current = protocol.as_deref() == Some(ALPN);
-    let opening = match is_current {
-        true => Opening::read(session).await?,
-        false => compat::accept(session, protocol.as_deref()).await?,
+    let opening = if is_current {
+        Opening::read(session).await?
+    } else {
+        compat::accept(session, protocol.as_deref()).await?
     };
     if opening.mode.origin != Origin::Peer {
         check_gateway(peer.as_ref(), opening.caller.as_ref())?;

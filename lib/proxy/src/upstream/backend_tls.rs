@@ -29,11 +29,12 @@ impl BackendClient {
     /// It may read the authorities of the image, so it blocks.
     pub(crate) fn new(policy: &BackendTls) -> io::Result<Self> {
         let name = policy.hostname.as_ref().to_owned();
-        let names = match policy.names.is_empty() {
-            true => vec![AltName::Hostname {
+        let names = if policy.names.is_empty() {
+            vec![AltName::Hostname {
                 hostname: name.clone(),
-            }],
-            false => policy.names.clone(),
+            }]
+        } else {
+            policy.names.clone()
         };
         let verifier = match &policy.authorities {
             Some(own) => Verifier::of_authorities(own, names)?,

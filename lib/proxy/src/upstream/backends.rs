@@ -67,9 +67,10 @@ impl Backends {
 
         let address = SocketAddr::new(candidate.endpoint.address, candidate.port);
         let needs_mtls = candidate.endpoint.needs_mtls(candidate.port) && !self.plain.contains(&address);
-        let peer = match self.mtls? || needs_mtls {
-            true => self.peer.clone(),
-            false => Peer::Anyone,
+        let peer = if self.mtls? || needs_mtls {
+            self.peer.clone()
+        } else {
+            Peer::Anyone
         };
         Some(Attempt::Endpoint { address, peer })
     }

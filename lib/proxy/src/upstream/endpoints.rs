@@ -456,9 +456,10 @@ fn unready(backends: &Backends, subset: Option<&Subset>, known: &EndpointTable) 
 /// The key of the client at `address` for session affinity. The clients of many sidecars have the same
 /// loopback address, so their identity counts too.
 pub(crate) fn affinity_key(address: IpAddr, identity: impl FnOnce() -> String) -> IpAddr {
-    match address.to_canonical().is_loopback() {
-        true => affinity::client(address, &identity()),
-        false => address,
+    if address.to_canonical().is_loopback() {
+        affinity::client(address, &identity())
+    } else {
+        address
     }
 }
 

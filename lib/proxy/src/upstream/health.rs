@@ -163,9 +163,10 @@ impl Health {
         }
 
         let mut unlisted = self.unlisted.lock();
-        match members.is_empty() {
-            true => drop(unlisted.remove(port)),
-            false => drop(unlisted.insert(port.clone(), members)),
+        if members.is_empty() {
+            unlisted.remove(port);
+        } else {
+            unlisted.insert(port.clone(), members);
         }
     }
 

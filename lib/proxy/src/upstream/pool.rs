@@ -111,9 +111,10 @@ impl Entry<Http2> {
 impl Pool {
     /// A connection that was used before.
     pub(crate) fn take(&self, demand: Demand<'_>, now: Instant) -> Option<Connection> {
-        match demand.http2 {
-            true => self.take_http2(demand, now).map(Connection::Http2),
-            false => self.take_http1(demand, now).map(Connection::Http1),
+        if demand.http2 {
+            self.take_http2(demand, now).map(Connection::Http2)
+        } else {
+            self.take_http1(demand, now).map(Connection::Http1)
         }
     }
 

@@ -171,11 +171,10 @@ impl Tunnel {
         }
         self.check_usable()?;
 
-        let window = match self.0.needs_window(protocol) {
-            true => Some(
-                (self.0.context.budget.open()).ok_or_else(|| self.overloaded(BUDGET_USED_UP.to_owned()))?,
-            ),
-            false => None,
+        let window = if self.0.needs_window(protocol) {
+            Some((self.0.context.budget.open()).ok_or_else(|| self.overloaded(BUDGET_USED_UP.to_owned()))?)
+        } else {
+            None
         };
         let wire = v1::FlowHeader {
             window: window.as_ref().map_or(0, ReceiveWindow::outstanding),

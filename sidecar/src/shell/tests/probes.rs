@@ -217,9 +217,10 @@ async fn https_server() -> SocketAddr {
             let Ok(mut stream) = acceptor.accept(stream).await else {
                 continue;
             };
-            let status = match read_head(&mut stream).await.starts_with("GET /secret ") {
-                true => "201 Created",
-                false => "302 Found\r\nLocation: https://pod/secret",
+            let status = if read_head(&mut stream).await.starts_with("GET /secret ") {
+                "201 Created"
+            } else {
+                "302 Found\r\nLocation: https://pod/secret"
             };
 
             let response = format!("HTTP/1.1 {status}\r\nContent-Length: 6\r\n\r\nsecret");

@@ -98,9 +98,10 @@ impl Plan {
     /// The profile that the guide asks for.
     #[must_use]
     pub fn profile(&self) -> Profile {
-        match self.peers.rtt_ms <= LAN_RTT_MAX_MS {
-            true => Profile::Lan,
-            false => Profile::Wan,
+        if self.peers.rtt_ms <= LAN_RTT_MAX_MS {
+            Profile::Lan
+        } else {
+            Profile::Wan
         }
     }
 

@@ -117,9 +117,10 @@ fn the_page_lists_the_metrics_of_running_processes() {
             .keys()
             .filter(|name| !emitted.contains_key(*name) && !is_rare(name))
             .collect();
-        match wrong.is_empty() && absent.is_empty() {
-            true => Ok(()),
-            false => Err(format!("not listed so: {wrong:?}; not emitted: {absent:?}")),
+        if wrong.is_empty() && absent.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("not listed so: {wrong:?}; not emitted: {absent:?}"))
         }
     });
     assert_eq!(clusterset.stop(), 0);

@@ -151,9 +151,10 @@ impl Lab {
         let (addresses, _) = within(TIMEOUT, "all services are imported", || {
             let imports = clusterset.json(&["get", "imports"]);
             let has_edge = self.services.iter().any(|service| service.way == Way::Edge);
-            let gateways = match has_edge {
-                true => clusterset.json(&["get", "gateways"]),
-                false => Value::Null,
+            let gateways = if has_edge {
+                clusterset.json(&["get", "gateways"])
+            } else {
+                Value::Null
             };
             let address =
                 |service: &Service| Some((service.name.clone(), address(&imports, &gateways, service)?));

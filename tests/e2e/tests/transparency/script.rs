@@ -139,9 +139,10 @@ fn call(is_http2: bool, plot: Plot, rng: &mut StdRng) -> Call {
         _ => pick(&["GET", "GET", "POST", "POST", "PUT", "DELETE", "PATCH"], rng),
     };
     let is_whole = matches!(plot, Plot::Complete | Plot::Login | Plot::LastResponse);
-    let status = match is_whole {
-        true => pick(&[200, 200, 201, 204, 404, 500, 503], rng),
-        false => 200,
+    let status = if is_whole {
+        pick(&[200, 200, 201, 204, 404, 500, 503], rng)
+    } else {
+        200
     };
     let request_parts = match (method, plot) {
         ("GET" | "DELETE", _) => 0,

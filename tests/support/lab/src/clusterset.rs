@@ -168,9 +168,10 @@ impl Service {
 
     /// The address at which other processes reach `pod`.
     pub(crate) fn endpoint(&self, pod: Ipv4Addr) -> Ipv4Addr {
-        match self.is_meshed {
-            true => Ipv4Addr::new(127, 1, 2, pod.octets()[3]),
-            false => pod,
+        if self.is_meshed {
+            Ipv4Addr::new(127, 1, 2, pod.octets()[3])
+        } else {
+            pod
         }
     }
 }

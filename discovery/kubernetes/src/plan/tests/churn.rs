@@ -171,13 +171,14 @@ impl Sim {
             now: jiff::Timestamp::from_millisecond(self.now_ms.try_into().unwrap()).unwrap(),
             failover: None,
         };
-        let mut replica_role = match replica.leads {
-            true => ReplicaRole::Leader {
+        let mut replica_role = if replica.leads {
+            ReplicaRole::Leader {
                 allocator: &mut replica.allocator,
-            },
-            false => ReplicaRole::Standby {
+            }
+        } else {
+            ReplicaRole::Standby {
                 leader_overdue: false,
-            },
+            }
         };
         plan(&input, &mut replica_role)
     }

@@ -87,9 +87,10 @@ impl Site<'_> {
 
     /// The pods that others must add for it.
     fn demand(&self) -> u32 {
-        let failed = match self.is_failing() {
-            true => self.usual().saturating_sub(self.export.ready_replicas()),
-            false => 0,
+        let failed = if self.is_failing() {
+            self.usual().saturating_sub(self.export.ready_replicas())
+        } else {
+            0
         };
         failed.max(pods_for(self.leaving_percent, self.usual()))
     }
@@ -101,9 +102,10 @@ impl<'a, F: Fn(&ClusterId, &ClusterId) -> bool> Exporters<'a, F> {
     pub fn new(members: &'a [&'a ClusterView], exports: &[&'a Export], may_import: F) -> Self {
         let site = |export: &&'a Export| {
             let view = members.iter().find(|view| view.id == export.cluster)?;
-            let steering = match follows_drains(&export.spec) {
-                true => view.steering,
-                false => view.steering.undrained(),
+            let steering = if follows_drains(&export.spec) {
+                view.steering
+            } else {
+                view.steering.undrained()
             };
 
             Some(Site {

@@ -127,9 +127,10 @@ pub(super) fn future_ports(export: &Export) -> BTreeSet<(Protocol, u16)> {
         .capacity
         .is_some_and(|capacity| capacity.limit > 0 && !capacity.is_failing);
 
-    match ready.is_empty() && can_wake {
-        true => declared_ports(export),
-        false => ready,
+    if ready.is_empty() && can_wake {
+        declared_ports(export)
+    } else {
+        ready
     }
 }
 

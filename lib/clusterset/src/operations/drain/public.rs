@@ -70,15 +70,16 @@ pub struct PublicWait<'a> {
 impl fmt::Display for PublicWait<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { drained, gateway, .. } = self;
-        match self.still_arrive {
-            true => write!(
+        if self.still_arrive {
+            write!(
                 f,
                 "public calls to the Gateway {gateway} have reached {drained} until lately"
-            ),
-            false => write!(
+            )
+        } else {
+            write!(
                 f,
                 "public calls to the Gateway {gateway} have left {drained}, but reach no other cluster"
-            ),
+            )
         }
     }
 }

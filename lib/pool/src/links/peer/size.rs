@@ -98,9 +98,10 @@ impl Peer {
 
     /// Their number, unless all are silent. Then one more is needed, so that no flow takes that of the probes.
     fn answering(&self) -> usize {
-        match self.for_flows().all(Member::is_silent) {
-            true => 0,
-            false => self.for_flows().count(),
+        if self.for_flows().all(Member::is_silent) {
+            0
+        } else {
+            self.for_flows().count()
         }
     }
 

@@ -103,9 +103,10 @@ impl BodyDecoder {
                 },
                 Self::ChunkSize => {
                     let Some(end) = memchr::memchr(b'\n', input) else {
-                        return match input.len() > SIZE_LINE_MAX {
-                            true => Err(MalformedBody::Syntax("the size of a chunk is too long")),
-                            false => Ok(Next::More),
+                        return if input.len() > SIZE_LINE_MAX {
+                            Err(MalformedBody::Syntax("the size of a chunk is too long"))
+                        } else {
+                            Ok(Next::More)
                         };
                     };
 

@@ -167,9 +167,10 @@ impl Reader {
             if self.fill().await? == 0 {
                 // Some clients end a connection with an empty line.
                 let is_empty = self.input.iter().all(u8::is_ascii_whitespace);
-                return match is_empty {
-                    true => Ok(None),
-                    false => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                return if is_empty {
+                    Ok(None)
+                } else {
+                    Err(io::Error::from(io::ErrorKind::UnexpectedEof).into())
                 };
             }
         }
@@ -260,9 +261,10 @@ impl Writer {
     /// Writes the head of a response. Returns how its body is written.
     pub(crate) fn response(&mut self, head: &ResponseHead, connection: Connection) -> Encoding {
         self.reserve(head.length);
-        match head::write_response(head, connection, &mut self.output) {
-            true => Encoding::Chunked,
-            false => Encoding::Plain,
+        if head::write_response(head, connection, &mut self.output) {
+            Encoding::Chunked
+        } else {
+            Encoding::Plain
         }
     }
 

@@ -245,9 +245,10 @@ pub(crate) fn take_response(
 
     let is_tunnel = status == 101 || (method == b"CONNECT" && (200..300).contains(&status));
     let has_no_body = is_tunnel || method == b"HEAD" || status < 200 || matches!(status, 204 | 304);
-    let length = match has_no_body {
-        true => Length::Empty,
-        false => summary.response_length(),
+    let length = if has_no_body {
+        Length::Empty
+    } else {
+        summary.response_length()
     };
 
     // A response without a length and without chunks ends with its connection.
@@ -491,9 +492,10 @@ pub(crate) fn write_request(head: &RequestHead, out: &mut BytesMut) {
         .raw_path
         .as_ref()
         .filter(|raw| percent_encoded(raw) == head.path);
-    let version = match head.lacks_host() {
-        true => b" HTTP/1.0\r\n",
-        false => b" HTTP/1.1\r\n",
+    let version = if head.lacks_host() {
+        b" HTTP/1.0\r\n"
+    } else {
+        b" HTTP/1.1\r\n"
     };
 
     for part in [
@@ -524,9 +526,10 @@ pub(crate) fn write_request(head: &RequestHead, out: &mut BytesMut) {
 /// Writes the head of a response for the client of `connection`. Returns whether the body has chunks.
 pub(crate) fn write_response(head: &ResponseHead, connection: Connection, out: &mut BytesMut) -> bool {
     let is_chunked = head.length == Length::Unknown && !connection.is_old;
-    let reason = match head.reason.is_empty() {
-        true => reason_of(head.status).as_bytes(),
-        false => &head.reason,
+    let reason = if head.reason.is_empty() {
+        reason_of(head.status).as_bytes()
+    } else {
+        &head.reason
     };
 
     let [first, second, third] = [100, 10, 1].map(|unit| b'0' + (head.status / unit % 10) as u8);

@@ -167,9 +167,10 @@ impl<'t> Try<'t> {
             _ => {}
         }
 
-        match matches!(transfer, Transfer::Complete) && exchange.reply.keeps_alive() {
-            true => NextStep::Continue,
-            false => NextStep::Close,
+        if matches!(transfer, Transfer::Complete) && exchange.reply.keeps_alive() {
+            NextStep::Continue
+        } else {
+            NextStep::Close
         }
     }
 
@@ -334,9 +335,10 @@ impl<'t> Try<'t> {
             }
         }
 
-        Ok(match upload.is_whole() {
-            true => Transfer::Complete,
-            false => Transfer::Partial,
+        Ok(if upload.is_whole() {
+            Transfer::Complete
+        } else {
+            Transfer::Partial
         })
     }
 
@@ -353,9 +355,10 @@ impl<'t> Try<'t> {
 
     /// When the body of the response must have ended.
     fn body_deadline(&self) -> Option<Instant> {
-        match self.target.timeouts().each_try_covers_body {
-            true => self.until,
-            false => self.deadline,
+        if self.target.timeouts().each_try_covers_body {
+            self.until
+        } else {
+            self.deadline
         }
     }
 

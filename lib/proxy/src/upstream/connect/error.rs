@@ -73,9 +73,10 @@ pub(super) enum ConnectError {
 impl ConnectError {
     /// Classifies what the host said about a connection to `address`.
     pub(super) fn of(address: SocketAddr, source: io::Error) -> Self {
-        match HostNetwork::is_peer_fault(&source) {
-            true => Self::Endpoint(source),
-            false => Self::LocalResources { address, source },
+        if HostNetwork::is_peer_fault(&source) {
+            Self::Endpoint(source)
+        } else {
+            Self::LocalResources { address, source }
         }
     }
 

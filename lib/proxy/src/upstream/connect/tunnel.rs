@@ -210,9 +210,10 @@ async fn open_nested(
     let flow = open_in_best_tunnel(upstream, port, destination, header).await?;
     let mut success = flow.into_success(upstream, destination);
     if !success.handling.is_nested {
-        return match is_end_to_end(upstream, port) {
-            true => Err(ConnectError::NotEndToEnd(cluster.clone())),
-            false => Ok(success),
+        return if is_end_to_end(upstream, port) {
+            Err(ConnectError::NotEndToEnd(cluster.clone()))
+        } else {
+            Ok(success)
         };
     }
 
@@ -331,9 +332,10 @@ async fn open_at_peer(
 ) -> Result<AcceptedFlow, OpenError> {
     let open = |tunnel| open_in_tunnel(tunnel, header, delay);
 
-    match header.cluster.is_none() && header.protocol == Protocol::Tcp {
-        true => replicas::open_at_any(upstream, tunnel, open).await,
-        false => open(tunnel.clone()).await,
+    if header.cluster.is_none() && header.protocol == Protocol::Tcp {
+        replicas::open_at_any(upstream, tunnel, open).await
+    } else {
+        open(tunnel.clone()).await
     }
 }
 

@@ -176,9 +176,10 @@ impl Run {
             |at: &usize| pod.is_confirmed_by(versions(*at), &namespace, &NamespaceState::default());
         let current = replica.confirmed_at.filter(is_current);
 
-        self.replicas[number].confirmed_at = match asks(replica) {
-            true => None,
-            false => current.or((!asks(direct)).then_some(newest)),
+        self.replicas[number].confirmed_at = if asks(replica) {
+            None
+        } else {
+            current.or((!asks(direct)).then_some(newest))
         };
     }
 
@@ -262,9 +263,10 @@ impl Run {
 
         let (listed, revision) = self.list(self.replicas[0]).ok_or("the list lacks the pod")?;
         self.receive(&listed, revision)?;
-        match self.facts.is_requested == self.history[newest].asks() {
-            true => Ok(()),
-            false => Err("the newest list has no effect"),
+        if self.facts.is_requested == self.history[newest].asks() {
+            Ok(())
+        } else {
+            Err("the newest list has no effect")
         }
     }
 }

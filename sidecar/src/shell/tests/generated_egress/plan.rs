@@ -269,9 +269,10 @@ impl Plan {
     /// Each entry has a rule. Otherwise the rule of the wildcard would count for its host.
     pub(super) fn rules(&self, authority: &Path) -> Vec<(Kind, Value)> {
         let rule = |(number, entry): (usize, &Entry)| {
-            let tls = match entry.has_tls {
-                true => json!({ "mode": "SIMPLE", "caCertificates": authority }),
-                false => json!({ "mode": "DISABLE" }),
+            let tls = if entry.has_tls {
+                json!({ "mode": "SIMPLE", "caCertificates": authority })
+            } else {
+                json!({ "mode": "DISABLE" })
             };
             let ports: Vec<_> = [HTTP, HTTPS, REDIS, SMTP]
                 .into_iter()

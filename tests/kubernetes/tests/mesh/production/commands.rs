@@ -102,9 +102,10 @@ pub(super) fn all_commands_of_the_guide_work(stage: &Stage) {
         let (printed, _) = within(TIMEOUT, &format!("`{line}` prints {expected:?}"), || {
             let output = command.output().expect("the command runs");
             let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-            match output.status.success() && printed.contains(expected) {
-                true => Ok(printed),
-                false => Err(output),
+            if output.status.success() && printed.contains(expected) {
+                Ok(printed)
+            } else {
+                Err(output)
             }
         });
         println!(

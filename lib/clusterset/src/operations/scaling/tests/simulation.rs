@@ -99,9 +99,12 @@ impl Run {
             .clusters
             .iter()
             .filter(|one| one.published.export.cluster != id(name));
-        let link = |one: &Cluster| match one.is_cut_off || self.clusters[number].is_cut_off {
-            true => (one.published.export.cluster.clone(), LinkState::Down),
-            false => (one.published.export.cluster.clone(), LinkState::Up),
+        let link = |one: &Cluster| {
+            if one.is_cut_off || self.clusters[number].is_cut_off {
+                (one.published.export.cluster.clone(), LinkState::Down)
+            } else {
+                (one.published.export.cluster.clone(), LinkState::Up)
+            }
         };
         let links: BTreeMap<_, _> = others.clone().map(link).collect();
         let others = others.map(|one| Arc::clone(&one.published)).collect();

@@ -111,9 +111,10 @@ impl Record {
     }
 
     pub(super) fn needs_refresh(&self, now: Instant) -> bool {
-        let pause = match self.has_failed || self.answer.addresses.is_empty() {
-            true => RETRY,
-            false => REFRESH,
+        let pause = if self.has_failed || self.answer.addresses.is_empty() {
+            RETRY
+        } else {
+            REFRESH
         };
         self.asked.is_some_and(|asked| now >= asked + pause)
     }
