@@ -101,13 +101,12 @@ impl PolicyCache {
             return Some(Arc::clone(old));
         }
 
-        let found = service_at(&snapshot, application.listen);
-        let limiters = found.iter().flat_map(|(id, _, endpoints)| {
-            let policy = compiled.policies.settings(&id.service, id.port).policy;
+        // A request does not say which service it has called, so the limits of all of them apply.
+        let served = services_at(&snapshot, application.listen);
+        let limiters = served.iter().flat_map(|port| {
+            let policy = compiled.policies.settings(&port.id.service, port.id.port).policy;
             let limits = policy.rate_limits.clone().into_iter();
-            limits
-                .map(|limit| Limiter::new(limit, *endpoints))
-                .collect::<Vec<_>>()
+            limits.map(|limit| Limiter::new(limit, port.ready))
         });
 
         let workload = Workload::at(&snapshot, compiled.policies.caller(), application.listen);
@@ -116,7 +115,7 @@ impl PolicyCache {
         let access = compiled.policies.access(&workload);
         let (mode, _) = compiled.policies.mtls(&workload);
         let policy = Arc::new(InboundPolicy {
-            expects_http: found.as_ref().is_some_and(|(_, declared, _)| match declared {
+            expects_http: served.first().is_some_and(|port| match port.protocol {
                 AppProtocol::Http => true,
                 AppProtocol::Unknown => !limiters.is_empty(),
                 AppProtocol::Other => false,
@@ -129,7 +128,7 @@ impl PolicyCache {
             tokens: compiled.policies.tokens(&workload),
             limiters,
             limited: limited_at(&snapshot, application.listen),
-            service: found.map(|(id, ..)| id),
+            service: served.first().map(|port| port.id.clone()),
             exports: snapshot.exports.clone(),
             services: snapshot.services.clone(),
             compiled,
@@ -145,9 +144,17 @@ impl PolicyCache {
     }
 }
 
-/// The service port with an endpoint at `address`, its protocol, and how many ready endpoints it has. The
-/// endpoint need not be ready. Exported services come first, because callers from all clusters know them.
-fn service_at(snapshot: &Snapshot, address: SocketAddr) -> Option<(PortId, AppProtocol, usize)> {
+/// A service port that the application serves.
+struct ServedPort {
+    id: PortId,
+    protocol: AppProtocol,
+    /// The number of its ready endpoints.
+    ready: usize,
+}
+
+/// The service ports with an endpoint at `address`. The endpoint need not be ready. Exported services come
+/// first, because callers from all clusters know them.
+fn services_at(snapshot: &Snapshot, address: SocketAddr) -> Vec<ServedPort> {
     let exports = snapshot.exports.values();
     let exports = exports.map(|export| (Scope::Clusterset, &export.key, &export.spec.ports, &export.slices));
     let services = snapshot.services.values().filter_map(|service| {
@@ -155,23 +162,30 @@ fn service_at(snapshot: &Snapshot, address: SocketAddr) -> Option<(PortId, AppPr
         Some((Scope::Cluster, &service.key, &own.ports, &own.slices))
     });
 
-    exports
-        .chain(services)
-        .find_map(|(scope, service, ports, slices)| {
-            ports.iter().find_map(|port| {
-                let endpoints = || slices.iter().flat_map(|slice| port.endpoints_in(slice));
-                let ready = endpoints().filter(|(one, _)| one.readiness == Readiness::Ready);
+    let mut served = Vec::new();
+    for (scope, service, ports, slices) in exports.chain(services) {
+        for port in ports {
+            let endpoints = || slices.iter().flat_map(|slice| port.endpoints_in(slice));
+            if !endpoints().any(|(one, number)| SocketAddr::new(one.address, number) == address) {
+                continue;
+            }
 
-                let id = PortId {
-                    scope,
-                    service: service.clone(),
-                    protocol: port.protocol,
-                    port: port.port,
-                };
-                let serves = endpoints().any(|(one, number)| SocketAddr::new(one.address, number) == address);
-                serves.then(|| (id, app_protocol(port), ready.count()))
-            })
-        })
+            let id = PortId {
+                scope,
+                service: service.clone(),
+                protocol: port.protocol,
+                port: port.port,
+            };
+            let ready = endpoints().filter(|(one, _)| one.readiness == Readiness::Ready);
+            served.push(ServedPort {
+                id,
+                protocol: app_protocol(port),
+                ready: ready.count(),
+            });
+        }
+    }
+
+    served
 }
 
 /// The exported port with an endpoint at `address` and a limit. Of several, it is the one with the lowest cap.
@@ -206,7 +220,7 @@ mod tests {
         let address = SocketAddr::new(slice.endpoints[0].address, slice.ports[0].port);
         let others = slice.endpoints.len() - 1;
         snapshot.exports.insert(name.clone(), export.into());
-        let (id, _, ready) = service_at(&snapshot, address).unwrap();
-        assert_eq!((id.service, ready), (name, others));
+        let port = services_at(&snapshot, address).remove(0);
+        assert_eq!((port.id.service, port.ready), (name, others));
     }
 }

@@ -211,6 +211,32 @@ async fn requests_reach_another_cluster_through_a_tunnel() {
 }
 
 #[tokio::test]
+async fn the_limit_of_each_service_of_a_port_holds_and_counts_a_request_once() {
+    for limited in [&["checkout"][..], &["checkout-v2"], &["checkout", "checkout-v2"]] {
+        let (application, _) = server("application", 0).await;
+        let mut site = Site::start_with(&World::new(), Some((application, Mode::Permissive)));
+        let endpoint = site.inbound();
+        site.import("shop/checkout", 1, Protocol::Tcp, &[("home", &[endpoint])]);
+        site.import("shop/checkout-v2", 2, Protocol::Tcp, &[("home", &[endpoint])]);
+        let targets = limited
+            .iter()
+            .map(|name| json!({ "kind": "Service", "name": name }));
+        let spec =
+            json!({ "targetRefs": Vec::from_iter(targets), "rateLimits": [{ "requests": 2, "per": "1h" }] });
+        site.policy(Kind::TrafficPolicy, "a", spec);
+        site.publish().await;
+
+        for expected in [200, 200, 429] {
+            assert_eq!(
+                ask(endpoint, "GET / HTTP/1.1", "").await.0,
+                expected,
+                "{limited:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_limit_of_a_service_holds_at_its_application() {
     let (application, _) = server("application", 0).await;
     let mut site = Site::start_with(&World::new(), Some((application, Mode::Permissive)));
