@@ -8,6 +8,9 @@ use super::{Conversion, Input, Source, duration};
 
 const PREFIXES: [&str; 3] = ["retry.linkerd.io/", "timeout.linkerd.io/", "balancer.linkerd.io/"];
 
+/// The annotations that configure Linkerd's proxy. None of them is translated.
+const PROXY_PREFIXES: [&str; 2] = ["config.linkerd.io/", "config.alpha.linkerd.io/"];
+
 /// Says who may call pods that no Server selects.
 const DEFAULT_POLICY: &str = "config.linkerd.io/default-inbound-policy";
 
@@ -60,16 +63,31 @@ pub(super) fn convert(input: &Input<'_>, converted: &mut Conversion) {
         if !matches!(source.kind, "Service" | "HTTPRoute") {
             Annotations::of(source).note_remaining(&mut converted.notes);
         }
-        let described = [source.document, &source.spec()["template"]];
-        let policies = described.map(|one| one["metadata"]["annotations"][DEFAULT_POLICY].as_str());
-        if policies
-            .into_iter()
-            .flatten()
-            .any(|policy| policy != "all-unauthenticated")
-        {
-            converted.notes.push(source.note(&format!(
-                "{DEFAULT_POLICY} is left out; write an AccessPolicy for the namespace"
-            )));
+        note_proxy_settings(&source, &mut converted.notes);
+    }
+}
+
+/// Notes the annotations that configure Linkerd's proxy, on `source` and on its template of pods.
+fn note_proxy_settings(source: &Source<'_>, notes: &mut Vec<String>) {
+    let spec = source.spec();
+    let described = [
+        source.document,
+        &spec["template"],
+        &spec["jobTemplate"]["spec"]["template"],
+    ];
+    let annotations = described.map(|one| one["metadata"]["annotations"].as_object());
+
+    for (name, value) in annotations.into_iter().flatten().flatten() {
+        let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+
+        if name == DEFAULT_POLICY {
+            if value != "all-unauthenticated" {
+                notes.push(source.note(&format!(
+                    "{name} is left out; write an AccessPolicy for the namespace"
+                )));
+            }
+        } else if PROXY_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+            notes.push(source.note(&format!("the annotation {name}: '{value}' is left out")));
         }
     }
 }

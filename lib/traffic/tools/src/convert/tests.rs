@@ -211,6 +211,8 @@ fn nothing_is_dropped_without_a_note() {
         "r",
         json!({ "parentRefs": [{ "kind": "Server", "name": "web" }] }),
     );
+    let skips_a_port =
+        json!({ "metadata": { "annotations": { "config.linkerd.io/skip-outbound-ports": "25" } } });
     let table = [
         (server(), "its pods are open to all callers"),
         (authorization(json!([])), "names no Server"),
@@ -253,6 +255,27 @@ fn nothing_is_dropped_without_a_note() {
         (
             annotated("Namespace", "config.linkerd.io/default-inbound-policy", "deny"),
             "write an AccessPolicy",
+        ),
+        (
+            annotated("Service", "config.linkerd.io/opaque-ports", "4222"),
+            "config.linkerd.io/opaque-ports: '4222' is left out",
+        ),
+        (
+            annotated(
+                "Namespace",
+                "config.alpha.linkerd.io/proxy-wait-before-exit-seconds",
+                "5",
+            ),
+            "proxy-wait-before-exit-seconds: '5' is left out",
+        ),
+        (
+            json!({ "kind": "Deployment", "metadata": { "name": "web" }, "spec": { "template": skips_a_port } }),
+            "skip-outbound-ports: '25' is left out",
+        ),
+        (
+            json!({ "kind": "CronJob", "metadata": { "name": "mail" },
+                "spec": { "jobTemplate": { "spec": { "template": skips_a_port } } } }),
+            "skip-outbound-ports: '25' is left out",
         ),
     ];
     for (document, expected) in table {
