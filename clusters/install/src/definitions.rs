@@ -1,9 +1,10 @@
-//! Versions of the MCS API's CRDs, from the labels that upstream sets. An installer must not replace newer ones: the API server
-//! would drop the fields that only they have.
+//! The CRDs of the MCS API, which other tools install too. An installer must not replace newer ones: the API server would drop the
+//! fields that only they have. The labels that upstream sets give their version.
 
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::objects::crds;
+use crate::objects::{FIELD_MANAGER, crds};
 use crate::versions::Release;
 
 /// Label with the release of the MCS API, for example `v0.5.2`.
@@ -46,6 +47,16 @@ pub fn newer<'a>(found: impl IntoIterator<Item = &'a ObjectMeta>) -> Vec<NewerDe
         }
     }
     all
+}
+
+/// A field manager of the CRD other than Tombolo and the API server.
+pub(crate) fn foreign_owner(crd: &CustomResourceDefinition) -> Option<String> {
+    let managers = crd.metadata.managed_fields.as_ref()?;
+    let mut names = managers
+        .iter()
+        .filter(|entry| entry.subresource.is_none())
+        .filter_map(|entry| entry.manager.clone());
+    names.find(|name| name != FIELD_MANAGER && name != "kube-apiserver")
 }
 
 /// Release and revision. None without a valid release.

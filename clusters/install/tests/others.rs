@@ -81,3 +81,37 @@ async fn definitions_and_properties_of_others_are_kept() {
     let properties = test_cluster.kubectl("get clusterproperties -o name").await;
     assert!(properties.contains("/cluster.clusterset.k8s.io"), "{properties}");
 }
+
+/// Another implementation of the MCS API needs its CRDs also while nothing is exported.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server; `make installer` runs it"]
+async fn a_purge_keeps_the_definitions_that_another_tool_installed() {
+    let test_cluster = TestCluster::start(Version::Newest, true).await;
+    let cluster = test_cluster.installer().await;
+    let mut of_others = tombolo_install::objects::crds();
+    of_others.retain(|definition| definition.name == "serviceimports.multicluster.x-k8s.io");
+    let of_others = tombolo_install::yaml::documents(&of_others).expect("YAML");
+    test_cluster.apply(&of_others).await;
+
+    let progress = RecordedProgress::default();
+    let survey = Survey::collect(&cluster, DEFAULT_NAMESPACE).await;
+    join(
+        &cluster,
+        &survey.expect("a survey"),
+        &request("{}"),
+        &mut progress.clone(),
+    )
+    .await
+    .expect("joined");
+    leave(&cluster, &leave_request(true), &mut progress.clone())
+        .await
+        .expect("left");
+
+    let remaining = test_cluster
+        .kubectl("get crd -o jsonpath={.items[*].spec.names.plural}")
+        .await;
+    assert_eq!(remaining, "serviceimports");
+    let lines = progress.lines();
+    let names_the_owner = |line: &String| line.contains("serviceimports") && line.contains("because kubectl");
+    assert!(lines.iter().any(names_the_owner), "{lines:#?}");
+}

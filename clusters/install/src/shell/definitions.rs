@@ -5,11 +5,36 @@ use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 
 use super::cluster::Cluster;
 use super::error::Error;
+use super::progress::Progress;
+use crate::definitions::foreign_owner;
 use crate::istio::{self, Presence};
-use crate::objects::Object;
+use crate::objects::{Object, crds};
+
+/// The definitions that only Tombolo needs. One of the MCS API stays if another tool has written it, and `progress` names that tool.
+pub(super) async fn own(cluster: &Cluster, progress: &mut dyn Progress) -> Result<Vec<Object>, Error> {
+    let mut own = Vec::new();
+    for definition in crds() {
+        let owner = if definition.name.ends_with(".tombolo.io") {
+            None
+        } else {
+            read(cluster, &definition.name)
+                .await?
+                .as_ref()
+                .and_then(foreign_owner)
+        };
+
+        match owner {
+            Some(owner) => progress.done(&format!("kept {definition}, because {owner} has written it")),
+            None => own.push(definition),
+        }
+    }
+
+    own.extend(own_of_istio_kinds(cluster).await?);
+    Ok(own)
+}
 
 /// The definitions of Istio's kinds that Tombolo has created.
-pub(super) async fn own_of_istio_kinds(cluster: &Cluster) -> Result<Vec<Object>, Error> {
+async fn own_of_istio_kinds(cluster: &Cluster) -> Result<Vec<Object>, Error> {
     let mut found = Vec::new();
     for definition in istio::definitions() {
         found.extend(read(cluster, &definition.name).await?);

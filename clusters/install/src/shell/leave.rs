@@ -34,9 +34,7 @@ use super::{
 };
 use crate::brokers;
 use crate::leave_plan::{self, Installed, Standing};
-use crate::objects::{
-    FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, crds, node_mode_names, protocols_policy_names,
-};
+use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, NAME, Object, node_mode_names, protocols_policy_names};
 
 /// Annotation on Tombolo's Namespace that makes the agent withdraw all exports.
 pub const LEAVING_ANNOTATION: &str = "tombolo.io/leaving";
@@ -165,11 +163,11 @@ pub async fn leave(
         dns_by_hand: false,
     };
     let policies = leave_plan::policies(&installed, own_namespace);
-    let mut purged = Vec::new();
-    if request.purge {
-        purged.extend(crds());
-        purged.extend(definitions::own_of_istio_kinds(cluster).await?);
-    }
+    let purged = if request.purge {
+        definitions::own(cluster, progress).await?
+    } else {
+        Vec::new()
+    };
     let mut plan = edge::installed_objects(cluster, own_namespace).await?;
     plan.extend(super::monitoring::installed_objects(cluster, own_namespace).await?);
     let has_node_mode = node_mode::is_installed(cluster).await?;

@@ -25,9 +25,9 @@ use super::ownership::foreign_installation;
 use super::platform::identify;
 use super::upgrade::stored_options;
 use crate::capture_probe::Nodes;
-use crate::definitions::{NewerDefinition, newer};
+use crate::definitions::{NewerDefinition, foreign_owner, newer};
 use crate::istio::{self, Presence};
-use crate::objects::{FIELD_MANAGER, IDENTITY_SECRET, Object, is_our_crd};
+use crate::objects::{IDENTITY_SECRET, Object, is_our_crd};
 use crate::options::{Families, InstallOptions};
 use crate::ownership::ForeignInstallation;
 use crate::permissions::{
@@ -383,16 +383,6 @@ async fn foreign_properties(cluster: &Cluster) -> Answer<Vec<ForeignProperty>> {
             value: property.spec.unwrap_or_default().value,
         })
         .collect())
-}
-
-/// A field manager of the CRD other than Tombolo and the API server.
-fn foreign_owner(crd: &CustomResourceDefinition) -> Option<String> {
-    let managers = crd.metadata.managed_fields.as_ref()?;
-    let mut names = managers
-        .iter()
-        .filter(|entry| entry.subresource.is_none())
-        .filter_map(|entry| entry.manager.clone());
-    names.find(|name| name != FIELD_MANAGER && name != "kube-apiserver")
 }
 
 async fn exists<K>(cluster: &Cluster, namespace: &str, name: &str) -> Answer<bool>
