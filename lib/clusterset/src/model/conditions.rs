@@ -139,7 +139,7 @@ pub fn of_export(
             ConditionType::Valid,
             False,
             "NamespaceDenied",
-            "the configuration of this cluster denies exports from this namespace; use another namespace, or remove this one from `deniedNamespaces` in the values of the installation (`denied_namespaces` in a cluster.toml)",
+            "the configuration of this cluster denies exports from this namespace; use another namespace, or remove this one from `deniedNamespaces` in the values of the installation (`denied_namespaces` in a cluster.toml); Tombolo's own namespace is always denied",
         ),
     };
     let ready = match (exported, publication) {
