@@ -223,7 +223,11 @@ pub async fn busy_channel(lab: &mut Lab) -> Result<String> {
             "{role:?}, frozen: {is_frozen}: {} calls were late or failed, the last one began after {last:.0?}",
             bad.len()
         );
-        ensure!(last.is_none_or(|last| is_frozen && last < FAILOVER_MAX), line);
+        ensure!(
+            last.is_none_or(|last| is_frozen && last < FAILOVER_MAX),
+            "{line}: {:?}",
+            bad.last()
+        );
         lines.push(line);
     }
     Ok(lines.join("\n"))
