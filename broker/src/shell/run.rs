@@ -379,6 +379,9 @@ async fn watch_raft(group: Arc<Group>, ready: Blocker, seams: Seams, shutdown: S
                     "broker {leader} is the leader, but a quorum has not answered recently"
                 ));
             }
+            (Some(_), true) if group.replica().read(|state| state.trust.is_none()) => {
+                ready.mark_unready("the creation of the clusterset is not in the log yet");
+            }
             (Some(_), true) => ready.mark_ready(),
         }
     }

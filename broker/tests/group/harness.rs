@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tempfile::TempDir;
-use tokio::net::TcpSocket;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
@@ -246,6 +247,19 @@ impl Operator {
         let token = self.token(api, cluster).await;
         join(api, &token, cluster, false).await.unwrap()
     }
+}
+
+/// The body of the page `path` at `admin`. None unless its status is 200.
+pub(crate) async fn admin_page(admin: SocketAddr, path: &str) -> Option<String> {
+    let mut stream = TcpStream::connect(admin).await.ok()?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: broker\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok()?;
+
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    head.starts_with("HTTP/1.1 200").then(|| body.to_owned())
 }
 
 pub(crate) fn now_ms() -> u64 {

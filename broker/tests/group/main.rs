@@ -7,4 +7,5 @@ mod hostile;
 mod membership;
 mod operators;
 mod several;
+mod start;
 mod sync;

@@ -4,8 +4,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tombolo_test_seams::TestAddresses;
 use tombolo_wire::v1;
@@ -16,7 +14,7 @@ use tonic::Code;
 
 use tombolo_broker::shell::config::{Config, Profile};
 
-use crate::harness::{Node, Operator, config, entry_of, eventually, single, single_of};
+use crate::harness::{Node, Operator, admin_page, config, entry_of, eventually, single, single_of};
 
 struct ThreeBrokers {
     _directory: TempDir,
@@ -219,11 +217,7 @@ async fn a_clusterset_moves_from_one_broker_to_another() {
 
 /// The applied log index in the metrics at `admin`. The leader updates it at the start of each heartbeat.
 async fn applied_metric(admin: SocketAddr) -> Option<u64> {
-    let mut stream = TcpStream::connect(admin).await.ok()?;
-    let request = b"GET /metrics HTTP/1.1\r\nHost: broker\r\nConnection: close\r\n\r\n";
-    stream.write_all(request).await.ok()?;
-    let mut page = String::new();
-    stream.read_to_string(&mut page).await.ok()?;
+    let page = admin_page(admin, "/metrics").await?;
     let mut gauges = page.lines().filter(|line| !line.starts_with('#'));
     let line = gauges.find(|line| line.contains("raft_applied_index"))?;
     line.rsplit(' ').next()?.parse().ok()
