@@ -92,13 +92,15 @@ impl Connections {
             .header("te", "trailers")
             .body(Body::new(MESSAGE))?;
 
-        let response = self
-            .channel(address)
-            .await?
-            .send_request(request)
-            .await
-            .context("send")?;
-        let (head, body) = response.into_parts();
+        let response = match self.channel(address).await?.try_send_request(request).await {
+            Ok(response) => Ok(response),
+            // A call that has not left the client goes on the next connection (gRFC A6, "transparent retries").
+            Err(mut error) => match error.take_message() {
+                Some(unsent) => self.channel(address).await?.send_request(unsent).await,
+                None => Err(error.into_error()),
+            },
+        };
+        let (head, body) = response.context("send")?.into_parts();
         let body = body.collect().await.context("receive")?;
 
         // An answer without a message may have its trailers in the head.
