@@ -118,11 +118,22 @@ fn a_standby_calls_the_primary_and_a_drain_prepares_only_number_1() {
     await_client_served_by(three, "c1");
 }
 
-/// Waits until the derived Service no longer selects the local pods.
+/// Waits until kube-proxy sends no connection of the derived Service to the one local pod. It follows the API up to a second late.
 fn await_detour(cluster: &Cluster) {
+    let pod = kubectl(
+        cluster,
+        "get pods -l app=checkout -o=jsonpath={.items[0].status.podIP}",
+    );
+    let to_pod = format!("-> {pod}:");
+
     within(TIMEOUT, "the detour begins", || {
-        let selectors = kubectl(cluster, "get services -o=jsonpath={.items[*].spec.selector.app}");
-        (selectors == "checkout").then_some(()).ok_or(selectors)
+        let rules = cluster.nodes()[0].run(&["iptables-save", "--table=nat"]);
+        let rules = rules.expect("the rules of kube-proxy");
+        let is_endpoint = |rule: &&str| rule.contains("\"shop/tombolo-") && rule.contains(" -> ");
+        let endpoints = Vec::from_iter(rules.lines().filter(is_endpoint));
+
+        let has_begun = !endpoints.is_empty() && !endpoints.iter().any(|rule| rule.contains(&to_pod));
+        has_begun.then_some(()).ok_or_else(|| endpoints.join("\n"))
     });
 }
 
