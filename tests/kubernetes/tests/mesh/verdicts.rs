@@ -149,6 +149,14 @@ fn drills_and_a_closing_drain_agree_with_the_callers() {
         answer_with(receiver, "503");
         stage.expect(&drill, 1, "real calls got worse");
         answer_with(receiver, "200");
+
+        // The warning stays until the same drill passes.
+        stage.expect(
+            "status",
+            0,
+            &format!("its drill {kind} of {} failed", target.name()),
+        );
+        stage.expect(&drill, 0, "passed");
     }
 
     let callers = callers_that_prefer("c2", "c1");
