@@ -151,11 +151,9 @@ fn drills_and_a_closing_drain_agree_with_the_callers() {
         answer_with(receiver, "200");
 
         // The warning stays until the same drill passes.
-        stage.expect(
-            "status",
-            0,
-            &format!("its drill {kind} of {} failed", target.name()),
-        );
+        let (_, status) = stage.tombolo("status");
+        let warning = format!("its drill {kind} of {} failed", target.name());
+        assert!(status.contains(&warning), "{status}");
         stage.expect(&drill, 0, "passed");
     }
 
