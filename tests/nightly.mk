@@ -43,7 +43,7 @@ GROUP.mesh := transparency protocol-suites egress-seeds istio mesh-conformance s
 GROUP.node-mode := node-agent node-mode $(addprefix node-mode-,failures clusters servers conformance installation)
 GROUP.ingress := edge edge-conformance edge-scale
 GROUP.installation := installer gitops broker-chart platforms policies balancers own-dns rollouts walkthrough dist-test
-GROUP.releases := earlier earlier-brokers upgrades
+GROUP.releases := earlier earlier-callers earlier-brokers upgrades
 
 # The parts that have passed with this commit and its uncommitted changes.
 PASSED = $(TARGET)/nightly/$(shell { git rev-parse HEAD; git diff HEAD; git ls-files --others --exclude-standard | git hash-object --stdin-paths; } | sha256sum | cut -c1-16)
@@ -351,18 +351,21 @@ define with_earlier
 	done
 endef
 
-# The caller's proxies decide about failover. So the callers of a release get the budget that a clusterset of only that release
-# needs. In 0.4 and 0.5, a request on a kept connection waits for its reset, and the client may give up first.
 .PHONY: earlier
-earlier: build release $(RELEASES) earlier-grants ## Clusters of this version and of each release fail over to each other, and their sidecars call each other
+earlier: build release $(RELEASES) earlier-grants ## Callers of this version leave a failed cluster of each release, and their sidecars call each other
 	$(call with_earlier,$(RELEASES),aks-westeurope)
-	$(call with_earlier,$(EARLIER) $(PREVIOUS),gke-us-central1)
-	$(call with_earlier,$(EARLIER_MESH) $(EARLIER_TUNNELS),gke-us-central1,--failover-ms 2000)
-	$(call with_earlier,$(EARLIER_STAND_INS) $(EARLIER_BYTES),gke-us-central1,--failover-ms 6000 --failed 6)
 	for earlier in $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(EARLIER_BYTES) $(PREVIOUS); do \
 	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) ONLY=earlier_sidecars_and_new_ones $(OWN_TESTS); \
 	done
 	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) $(RELEASED) $(OWN_TESTS)
+
+# The caller's proxies decide about failover. So the callers of a release get the budget that a clusterset of only that release
+# needs. In 0.4 and 0.5, a request on a kept connection waits for its reset, and the client may give up first.
+.PHONY: earlier-callers
+earlier-callers: build release $(RELEASES) ## Callers of each release leave a failed cluster of this version
+	$(call with_earlier,$(EARLIER) $(PREVIOUS),gke-us-central1)
+	$(call with_earlier,$(EARLIER_MESH) $(EARLIER_TUNNELS),gke-us-central1,--failover-ms 2000)
+	$(call with_earlier,$(EARLIER_STAND_INS) $(EARLIER_BYTES),gke-us-central1,--failover-ms 6000 --failed 6)
 
 .PHONY: earlier-grants
 earlier-grants: build release $(PREVIOUS)
