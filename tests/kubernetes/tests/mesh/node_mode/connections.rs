@@ -53,7 +53,23 @@ fn start() -> (Testbed, Installation) {
         testbed.cluster("c1"),
         "label pod web --namespace=shop tombolo.io/mesh-",
     );
+    await_endpoint(testbed.cluster("c1"));
     (testbed, installation)
+}
+
+/// Waits until the callers' node routes to the server. kube-proxy refuses calls for up to a second after a first pod is ready.
+fn await_endpoint(cluster: &Cluster) {
+    within(TIMEOUT, "kube-proxy knows the server", || {
+        let rules = shell(&cluster.nodes()[1], "iptables-save");
+        let has_rule = |text: &str| {
+            rules
+                .lines()
+                .any(|rule| rule.contains("\"shop/web:") && rule.contains(text))
+        };
+
+        let is_known = has_rule(" -> ") && !has_rule("has no endpoints");
+        is_known.then_some(()).ok_or("it has no endpoint")
+    });
 }
 
 fn join_upgrade_and_leave(testbed: &Testbed, installation: &Installation) {
