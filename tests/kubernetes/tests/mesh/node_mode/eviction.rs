@@ -57,6 +57,8 @@ fn an_evicted_agent_returns_to_a_full_node_but_a_rollout_preempts_nothing() {
         )
     );
 
+    // A rollout deletes an agent that is not available yet at once.
+    kubectl(cluster, &format!("rollout status {AGENTS} --timeout=120s"));
     let running = running_pods(cluster);
     kubectl(cluster, &format!("rollout restart {AGENTS}"));
     await_text("preemptionPolicy=Never", || json!(agents(cluster)).to_string());
