@@ -151,15 +151,8 @@ pub struct DrillResult {
 pub fn judge(drill: &Drill, samples: &[Sample], dns: &[DnsSample]) -> DrillResult {
     let phases = Phases::of(drill, samples);
     let failures = samples.iter().filter(|sample| sample.failed());
-    // The target resets connections when the failure begins by its own clock.
-    let slack = if drill.kind.properties().stops_service {
-        micros(FAILURE_START_SLACK)
-    } else {
-        0
-    };
-    let (interrupted, failed): (Vec<&Sample>, Vec<&Sample>) = failures.partition(|sample| {
-        sample.started_us < phases.failure_start + slack && sample.ended_us + slack >= phases.failure_start
-    });
+    let (interrupted, failed): (Vec<&Sample>, Vec<&Sample>) =
+        failures.partition(|sample| phases.may_interrupt(sample));
     let baseline = Baseline::of(drill, &phases, samples);
     let failover = failover_time(drill, &phases, samples);
     let verdict = verdict(drill, &phases, samples, &baseline, &failed, failover);
@@ -183,6 +176,8 @@ pub fn judge(drill: &Drill, samples: &[Sample], dns: &[DnsSample]) -> DrillResul
 /// Times of a drill in microseconds from its start.
 struct Phases {
     failure_start: u64,
+    /// How much earlier or later the target may reset connections, because it begins the failure by its own clock.
+    reset_slack: u64,
     /// Stopping a drill ends the failure and the traffic together, so the failure is over when the traffic ends.
     failure_end: u64,
     /// Start of the last request, if the traffic ended before the planned end of the failure.
@@ -193,11 +188,19 @@ impl Phases {
     fn of(drill: &Drill, samples: &[Sample]) -> Self {
         let planned = micros(drill.baseline + drill.duration);
         let stopped_early = stopped_early(samples, planned);
+        let resets = drill.kind.properties().stops_service;
         Self {
             failure_start: micros(drill.baseline),
+            reset_slack: if resets { micros(FAILURE_START_SLACK) } else { 0 },
             failure_end: stopped_early.unwrap_or(planned),
             stopped_early,
         }
+    }
+
+    /// Whether the request may have been in flight when the failure began.
+    fn may_interrupt(&self, sample: &Sample) -> bool {
+        sample.started_us < self.failure_start + self.reset_slack
+            && sample.ended_us + self.reset_slack >= self.failure_start
     }
 
     fn is_stale(&self, answer: &DnsSample) -> bool {
@@ -217,7 +220,7 @@ fn stopped_early(samples: &[Sample], failure_end: u64) -> Option<u64> {
     (next.saturating_add(micros(FAILURE_START_SLACK)) < failure_end).then_some(last)
 }
 
-/// The requests that ended before the failure.
+/// The requests that ended before the failure, except those that it may have reset.
 #[derive(Default)]
 struct Baseline {
     total: usize,
@@ -246,6 +249,7 @@ impl Baseline {
         for sample in samples
             .iter()
             .filter(|sample| sample.ended_us < phases.failure_start)
+            .filter(|sample| !(sample.is_lost() && phases.may_interrupt(sample)))
         {
             baseline.total += 1;
             baseline.failed += usize::from(sample.failed());

@@ -368,3 +368,20 @@ fn a_baseline_that_times_out_is_named_as_the_cause() {
         );
     }
 }
+
+#[test]
+fn a_reset_by_a_target_whose_failure_begins_early_is_no_failure_of_the_baseline() {
+    let with_loss = |ended_ms: u64| {
+        let mut samples = survived();
+        samples.push(sample(ended_ms - 20, ended_ms, ""));
+        samples
+    };
+
+    let result = check(with_loss(9_970), DrillKind::ServiceDown, passed);
+    assert_eq!((result.requests_interrupted, result.requests_failed), (1, 0));
+    assert_eq!(result.served_by_target_share_baseline, 1.0);
+
+    // No target begins that early, and a cut resets nothing.
+    check(with_loss(9_700), DrillKind::ServiceDown, inconclusive);
+    check(with_loss(9_970), DrillKind::ClusterDown, inconclusive);
+}
