@@ -81,7 +81,8 @@ def path_as_written(answer: Answer, request: Request, outcome: Outcome) -> Outco
         return outcome
 
     path, _, query = request.get("path", "/").partition("?")
-    kept = [pair for pair in query.split("&") if not NAME.search(pair) or pair in str(outcome.get("path"))]
+    passed = str(outcome.get("path")).partition("?")[2].split("&")
+    kept = [pair for pair in query.split("&") if not NAME.search(pair) or pair in passed]
     written = f"{path}?{'&'.join(kept)}".removesuffix("?")
 
     paths = [name for name in ("path", "mirror path") if name in outcome and "rewrite" not in answer.rule]
