@@ -31,6 +31,8 @@ pub struct Health {
     pub is_probe: bool,
     /// Whether a ping in this tunnel is overdue. A further lost packet does no harm there.
     pub is_stalled: bool,
+    /// Whether it has stalled with the probes, and no other tunnel shows that its replica works. The replica is still Up.
+    pub lacks_witness: bool,
     /// Whether it stays silent although its replica answers. It should be replaced.
     pub is_lost: bool,
 }

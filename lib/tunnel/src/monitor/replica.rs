@@ -225,14 +225,17 @@ impl Replica {
             LinkState::Suspect | LinkState::Down => Fitness::Silent,
         };
         let is_lost = path.is_bypassed && silence >= self.tracker.down_after();
+        let is_probe = has_probes && path.is_tcp() && path.traits.replica.is_some();
+        let is_doubted = link.state == LinkState::Up && self.silence() >= self.answer_time();
 
         Health {
             state: if is_lost { LinkState::Down } else { link.state },
             rtt: link.rtt,
             is_damped: self.tracker.is_damped(),
             fitness,
-            is_probe: has_probes && path.is_tcp() && path.traits.replica.is_some(),
+            is_probe,
             is_stalled,
+            lacks_witness: is_probe && is_stalled && is_doubted,
             is_lost,
         }
     }

@@ -154,6 +154,7 @@ fn status(bits: u8, rtt_ms: u8) -> TunnelStatus {
             is_damped: has(2),
             is_probe: has(3),
             is_stalled: has(4),
+            lacks_witness: state == LinkState::Up && has(3) && has(4),
             is_lost: has(5),
         },
         flows: has(6).into(),

@@ -6,7 +6,6 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use tombolo_clusterset::LinkState;
 use tombolo_tunnel::control::Demand;
 use tombolo_tunnel::health::Fitness;
 use tombolo_tunnel::monitor::Cadence;
@@ -242,16 +241,14 @@ impl Peer {
         (may_search && self.search.goes_on(known, now)).then_some(address)
     }
 
-    /// Whether the probes of a replica are stalled, and only a new tunnel can check that without harm to flows.
+    /// Whether a replica is silent, and only a new tunnel can check that without harm to flows.
     fn lacks_witness(&self) -> bool {
         let has_spare = |probe: &Member| {
             (self.for_flows()).any(|other| other.info.replica == probe.info.replica && other.flows == 0)
         };
 
-        self.current().any(|member| {
-            let health = member.health;
-            health.is_probe && health.is_stalled && health.state == LinkState::Up && !has_spare(member)
-        })
+        self.current()
+            .any(|member| member.health.lacks_witness && !has_spare(member))
     }
 
     /// Asks the peer for tunnels while this side cannot dial it.

@@ -161,6 +161,33 @@ fn lost_packets_move_no_calls() {
 }
 
 #[test]
+fn a_lost_probe_causes_a_dial_only_while_no_flow_gets_answers() {
+    for rtt_ms in [40, 80, 150] {
+        for (has_answers, dials) in [(true, 0), (false, 1)] {
+            let mut harness = with_idle_flows(1, rtt_ms);
+            let (busy, probe) = (harness.preferred()[0], *harness.tunnels().last().unwrap());
+            harness.answering.remove(&probe);
+            harness.replicas = None;
+            harness.seen();
+
+            // The tunnel loses its packets until it has stalled.
+            for step in 0..200 {
+                if harness.tunnel(probe).status.health.is_stalled {
+                    harness.answering.insert(probe);
+                }
+                if has_answers && step * 10 % rtt_ms == 0 {
+                    harness.tunnel(busy).sample.received.answers += 1;
+                }
+                harness.run_for(10);
+            }
+
+            assert!(harness.answering.contains(&probe), "the probe has stalled");
+            assert_eq!(harness.dials(), dials, "{rtt_ms} ms, answers: {has_answers}");
+        }
+    }
+}
+
+#[test]
 fn a_silent_probe_tunnel_is_replaced_and_harms_no_flow() {
     for replicas in [1, 3] {
         let mut harness = with_idle_flows(replicas, 40);
