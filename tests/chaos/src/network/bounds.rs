@@ -4,7 +4,7 @@
 //! so the tight bounds apply to the lower quartile.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tombolo_lab::pair::WireBytes;
 use tombolo_lab::pair::idle::POOLED_LINK_GB;
@@ -28,6 +28,13 @@ const PROBE_BYTES_PER_SECOND: f64 = 2.0 * 10.0 * 250.0 * 2.0;
 pub(super) struct Twins<T> {
     pub plain: T,
     pub tombolo: T,
+}
+
+/// One call of a client.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TimedCall {
+    pub began: Instant,
+    pub took: Duration,
 }
 
 /// A figure of both ways, and the limit for Tombolo.
@@ -146,5 +153,53 @@ impl Twins<Vec<Duration>> {
             plain: percentile(&self.plain, percent),
             tombolo: percentile(&self.tombolo, percent),
         }
+    }
+}
+
+impl Twins<Vec<TimedCall>> {
+    /// The time of each call through Tombolo, and of the plain call that began closest to it. Both have met the same load.
+    ///
+    /// Other plain calls are no control: after a gap, the link is empty until the backoff of the downloads ends.
+    pub(super) fn simultaneous(&self) -> Twins<Vec<Duration>> {
+        let control = |call: &TimedCall| {
+            let distance = |plain: &&TimedCall| plain.began.max(call.began) - plain.began.min(call.began);
+            self.plain.iter().min_by_key(distance).map(|plain| plain.took)
+        };
+
+        Twins {
+            plain: self.tombolo.iter().filter_map(control).collect(),
+            tombolo: self.tombolo.iter().map(|call| call.took).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_under_load_is_compared_with_plain_calls_of_the_same_moment() {
+        let start = Instant::now();
+        let call = |(began_ms, took_ms)| TimedCall {
+            began: start + Duration::from_millis(began_ms),
+            took: Duration::from_millis(took_ms),
+        };
+        // The link is full for two seconds, has a gap, and is empty afterwards.
+        let empty = (9_000..12_000).step_by(130).map(|began_ms| (began_ms, 30));
+        let plain = [(800, 320), (1_300, 350), (2_000, 7_000)]
+            .into_iter()
+            .chain(empty);
+        let plain = Vec::from_iter(plain.map(call));
+
+        let holds = |tombolo: [(u64, u64); 3]| {
+            let calls = Twins {
+                plain: plain.clone(),
+                tombolo: tombolo.map(call).into(),
+            };
+            Bound::call_under_load(calls.simultaneous().percentile(50)).holds()
+        };
+
+        assert!(holds([(700, 580), (1_400, 650), (2_100, 10_000)]));
+        assert!(!holds([(9_000, 580), (9_700, 650), (10_500, 650)]));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tombolo_lab::exchange::{ENDLESS, RESET_KEY, call, connect, request, timed};
 
+use super::bounds::TimedCall;
 use super::plan::Client;
 
 const KB: u32 = 1_000;
@@ -30,7 +31,7 @@ pub(super) async fn run(
     address: SocketAddr,
     key: u16,
     mut running: Running,
-    times: &mut Vec<Duration>,
+    times: &mut Vec<TimedCall>,
 ) -> io::Result<()> {
     if client == Client::Udp {
         return datagrams(address, key, &running).await;
@@ -45,7 +46,9 @@ pub(super) async fn run(
         Client::Idle | Client::Udp => until_end(&mut running).await?,
         Client::Chatty => {
             repeat(&running, PAUSE, async || {
-                times.push(timed(call(&mut stream, key, 100, 5 * KB)).await?);
+                let began = Instant::now();
+                let took = timed(call(&mut stream, key, 100, 5 * KB)).await?;
+                times.push(TimedCall { began, took });
                 Ok(())
             })
             .await?

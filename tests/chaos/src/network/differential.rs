@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tombolo_lab::pair::{self, CALLER, Way, as_client};
 use tombolo_lab::{Lab, command};
 
-use super::bounds::{Bound, Twins};
+use super::bounds::{Bound, TimedCall, Twins};
 use super::clients::{self, Running};
 use super::gateways::resets;
 use super::overhead;
@@ -45,7 +45,7 @@ pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<String> {
     lab.stop().await?;
     let times = run_load(lab, plan).await?;
     if times.plain.len() >= CALLS_MIN {
-        bounds.push(Bound::call_under_load(times.percentile(50)));
+        bounds.push(Bound::call_under_load(times.simultaneous().percentile(50)));
     }
 
     let exceeded: Vec<String> = bounds
@@ -58,7 +58,7 @@ pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<String> {
 }
 
 /// Runs the clients and disturbances. Returns the times of the chatty clients' calls.
-async fn run_load(lab: &mut Lab, plan: &Plan) -> Result<Twins<Vec<Duration>>> {
+async fn run_load(lab: &mut Lab, plan: &Plan) -> Result<Twins<Vec<TimedCall>>> {
     pair::start(lab, plan.gateways.clusterset(), plan.link).await?;
 
     let plain = Way::Plain.address(lab).await?;
@@ -147,8 +147,8 @@ async fn disturb(lab: &Lab, plan: &Plan) -> Result<()> {
 #[derive(Debug)]
 struct ClientTimes {
     client: Client,
-    plain: Result<Vec<Duration>, String>,
-    tombolo: Result<Vec<Duration>, String>,
+    plain: Result<Vec<TimedCall>, String>,
+    tombolo: Result<Vec<TimedCall>, String>,
 }
 
 async fn run_clients(
