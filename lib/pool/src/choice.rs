@@ -23,6 +23,10 @@ const RTT_PER_TUNNEL: Duration = Duration::from_millis(2);
 /// A busy tunnel counts as so many further flows.
 const BUSY_COST: usize = 4;
 
+/// A busy tunnel with so many flows is the last choice. Each of them may be a transfer, while the thousands in
+/// another tunnel are idle.
+const CROWDED_FROM: usize = 128;
+
 /// A replica with so many tunnels keeps its oldest for calls that begin while all others are busy.
 const RESERVE_FROM: usize = 4;
 const RESERVE_COST: usize = 2;
@@ -87,10 +91,12 @@ pub fn choose(candidates: &[Candidate], turn: usize) -> Option<usize> {
 
     let own: Vec<usize> = of_replica(candidates[first].replica).map(|(at, _)| at).collect();
     least(&own, turn / oldest.len(), |at| {
+        let Candidate { flows, is_busy, .. } = candidates[at];
+        let is_crowded = is_busy && flows >= CROWDED_FROM;
         let is_reserve = at == first && own.len() >= RESERVE_FROM;
-        candidates[at].flows
-            + usize::from(candidates[at].is_busy) * BUSY_COST
-            + usize::from(is_reserve) * RESERVE_COST
+
+        let cost = flows + usize::from(is_busy) * BUSY_COST + usize::from(is_reserve) * RESERVE_COST;
+        (is_crowded, cost)
     })
 }
 
@@ -121,7 +127,7 @@ pub fn is_failing_over<'l>(links: impl IntoIterator<Item = &'l Link>) -> bool {
 }
 
 /// The place with the lowest cost. `turn` decides where the search begins.
-fn least(places: &[usize], turn: usize, cost: impl Fn(usize) -> usize) -> Option<usize> {
+fn least<C: Ord>(places: &[usize], turn: usize, cost: impl Fn(usize) -> C) -> Option<usize> {
     let (before, from) = places.split_at(turn.checked_rem(places.len())?);
     from.iter().chain(before).copied().min_by_key(|at| cost(*at))
 }
@@ -203,6 +209,25 @@ mod tests {
 
         let chosen = choose(&candidates, 5).unwrap();
         assert_eq!(candidates[chosen].flows, 0);
+    }
+
+    #[test]
+    fn a_call_avoids_a_crowd_of_transfers_if_another_tunnel_is_quiet() {
+        // (the flows of each tunnel and whether it is busy, the choice)
+        let table = [
+            ([(2_048, false), (760, true)], 0),
+            ([(2_048, true), (760, true)], 1),
+            ([(2_048, false), (760, false)], 1),
+            ([(2_048, false), (10, true)], 1),
+        ];
+        for (tunnels, expected) in table {
+            let candidates = tunnels.map(|(flows, is_busy)| Candidate {
+                flows,
+                is_busy,
+                ..idle(1)
+            });
+            assert_eq!(choose(&candidates, 0), Some(expected), "{tunnels:?}");
+        }
     }
 
     #[test]
