@@ -76,6 +76,11 @@ impl Member {
         self.dialled.is_some() && !self.is_outdated && !self.is_for_datagrams
     }
 
+    /// Whether it is kept for probes. A stalled tunnel with flows has them only until its lost packet arrives.
+    pub(super) fn is_for_probes(&self) -> bool {
+        self.health.is_probe && !(self.health.is_stalled && self.flows > 0)
+    }
+
     pub(super) fn is_silent(&self) -> bool {
         self.health.fitness == Fitness::Silent
     }

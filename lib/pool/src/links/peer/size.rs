@@ -71,7 +71,7 @@ impl Peer {
         // Worse tunnels keep their place in the pool, unless they are outdated.
         let is_rival = |other: &&Member| {
             other.dialled.is_some() == best.dialled.is_some()
-                && !other.health.is_probe
+                && !other.is_for_probes()
                 && !other.is_for_datagrams
                 && !other.is_outdated
         };
@@ -92,7 +92,7 @@ impl Peer {
 
     /// The tunnels that count towards the size of the pool.
     fn for_flows(&self) -> impl Iterator<Item = &Member> {
-        self.current().filter(|member| !member.health.is_probe)
+        self.current().filter(|member| !member.is_for_probes())
     }
 
     /// Their number, unless all are silent. Then one more is needed, so that no flow takes that of the probes.

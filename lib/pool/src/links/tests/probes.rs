@@ -188,6 +188,33 @@ fn a_lost_probe_causes_a_dial_only_while_no_flow_gets_answers() {
 }
 
 #[test]
+fn a_lost_packet_of_a_flow_causes_no_dial_while_the_probes_use_a_tunnel_of_the_peer() {
+    let mut harness = with_idle_flows(1, 150);
+    let flows = harness.preferred();
+    let own_probe = *harness.tunnels().last().unwrap();
+    harness.inbound(100);
+    harness.close(own_probe);
+    harness.run_for(2_000);
+    assert_eq!(harness.tunnels().len(), 17);
+    harness.seen();
+
+    let mut has_stalled = false;
+    harness.answering.remove(&flows[0]);
+    harness.ask(flows[0]);
+    for _ in 0..200 {
+        if harness.tunnel(flows[0]).status.health.is_stalled {
+            has_stalled = true;
+            harness.answering.insert(flows[0]);
+        }
+        harness.tunnel(flows[1]).sample.received.answers += 1;
+        harness.run_for(10);
+    }
+
+    assert!(has_stalled);
+    assert_eq!(harness.dials(), 0);
+}
+
+#[test]
 fn a_silent_probe_tunnel_is_replaced_and_harms_no_flow() {
     for replicas in [1, 3] {
         let mut harness = with_idle_flows(replicas, 40);
