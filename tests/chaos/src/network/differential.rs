@@ -15,13 +15,14 @@ use super::bounds::{Bound, TimedCall, Twins};
 use super::clients::{self, Running};
 use super::gateways::resets;
 use super::overhead;
-use super::plan::{Client, Disturbance, Plan};
+use super::plan::{Client, Disturbance, LONG_GAP, Plan};
 
 /// The time before, between and after the disturbances.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// The longest life of a client. It leaves time for the backoff of TCP after a gap.
-const CLIENT_LIMIT: Duration = Duration::from_secs(120);
+/// The longest life of a client. TCP's backoff can last twice as long as a gap. Linux then keeps its long pause until it has measured a
+/// round trip, so one more lost packet doubles that time. Plain connections wait as long as tunnels.
+const CLIENT_LIMIT: Duration = LONG_GAP.saturating_mul(5);
 
 /// With fewer calls of plain TCP, the disturbances decide about the median.
 const CALLS_MIN: usize = 20;

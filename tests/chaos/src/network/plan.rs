@@ -14,7 +14,7 @@ use crate::choice::one_of;
 const PAUSE_WITH_REPLICA_MAX_MS: u64 = 3_000;
 
 /// A gap in which the pauses between retransmissions grow long. Few seeds have it, because it takes a minute.
-const LONG_GAP: Duration = Duration::from_secs(30);
+pub(super) const LONG_GAP: Duration = Duration::from_secs(30);
 const LONG_GAP_SHARE: f64 = 0.1;
 
 /// One run of the differential test.
