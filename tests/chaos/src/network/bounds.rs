@@ -4,6 +4,7 @@
 //! so the tight bounds apply to the lower quartile.
 
 use std::fmt;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use tombolo_lab::pair::WireBytes;
@@ -157,19 +158,27 @@ impl Twins<Vec<Duration>> {
 }
 
 impl Twins<Vec<TimedCall>> {
-    /// The time of each call through Tombolo, and of the plain call that began closest to it. Both have met the same load.
+    /// The time of each call through Tombolo, and of the plain call that began closest to it. Both have met the same load. Other plain
+    /// calls are no control: after a gap, the link is empty until the backoff of the downloads ends.
     ///
-    /// Other plain calls are no control: after a gap, the link is empty until the backoff of the downloads ends.
-    pub(super) fn simultaneous(&self) -> Twins<Vec<Duration>> {
-        let control = |call: &TimedCall| {
+    /// Calls that have met one of the `disturbances` count on neither side, because TCP's backoff decides their time.
+    pub(super) fn comparable(&self, disturbances: &[Range<Instant>]) -> Twins<Vec<Duration>> {
+        let is_undisturbed = |call: &&TimedCall| {
+            (disturbances.iter()).all(|time| call.began + call.took <= time.start || call.began >= time.end)
+        };
+        let with_control = |call: &TimedCall| {
             let distance = |plain: &&TimedCall| plain.began.max(call.began) - plain.began.min(call.began);
-            self.plain.iter().min_by_key(distance).map(|plain| plain.took)
+            let control = self.plain.iter().filter(is_undisturbed).min_by_key(distance)?;
+            Some((control.took, call.took))
         };
 
-        Twins {
-            plain: self.tombolo.iter().filter_map(control).collect(),
-            tombolo: self.tombolo.iter().map(|call| call.took).collect(),
-        }
+        let (plain, tombolo) = self
+            .tombolo
+            .iter()
+            .filter(is_undisturbed)
+            .filter_map(with_control)
+            .unzip();
+        Twins { plain, tombolo }
     }
 }
 
@@ -178,28 +187,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_under_load_is_compared_with_plain_calls_of_the_same_moment() {
+    fn a_call_under_load_is_compared_with_undisturbed_plain_calls_of_the_same_moment() {
         let start = Instant::now();
-        let call = |(began_ms, took_ms)| TimedCall {
-            began: start + Duration::from_millis(began_ms),
+        let at = |ms| start + Duration::from_millis(ms);
+        let call = |&(began_ms, took_ms): &(u64, u64)| TimedCall {
+            began: at(began_ms),
             took: Duration::from_millis(took_ms),
         };
-        // The link is full for two seconds, has a gap, and is empty afterwards.
-        let empty = (9_000..12_000).step_by(130).map(|began_ms| (began_ms, 30));
-        let plain = [(800, 320), (1_300, 350), (2_000, 7_000)]
-            .into_iter()
-            .chain(empty);
-        let plain = Vec::from_iter(plain.map(call));
-
-        let holds = |tombolo: [(u64, u64); 3]| {
+        let holds = |plain: &[(u64, u64)], tombolo: &[(u64, u64)]| {
             let calls = Twins {
-                plain: plain.clone(),
-                tombolo: tombolo.map(call).into(),
+                plain: plain.iter().map(call).collect::<Vec<_>>(),
+                tombolo: tombolo.iter().map(call).collect(),
             };
-            Bound::call_under_load(calls.simultaneous().percentile(50)).holds()
+            Bound::call_under_load(calls.comparable(&[at(2_100)..at(9_000)]).percentile(50)).holds()
         };
 
-        assert!(holds([(700, 580), (1_400, 650), (2_100, 10_000)]));
-        assert!(!holds([(9_000, 580), (9_700, 650), (10_500, 650)]));
+        // The link is full before the gap, and empty after it.
+        let plain = [(800, 320), (1_300, 350), (9_100, 30), (9_300, 30), (9_500, 30)];
+        assert!(holds(&plain, &[(700, 580), (1_400, 650)]));
+        assert!(!holds(&plain, &[(9_000, 650), (9_700, 650)]));
+
+        // A call that waits for the backoff neither breaks the bound nor excuses other calls.
+        assert!(holds(&plain, &[(700, 580), (1_900, 10_000), (2_000, 10_000)]));
+        assert!(!holds(&[(1_300, 30), (2_000, 50_000)], &[(9_000, 650)]));
     }
 }

@@ -2,7 +2,8 @@
 //! without Tombolo must succeed with it, and delay and bytes must stay within their [bounds](super::bounds).
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
@@ -24,7 +25,7 @@ const QUIET: Duration = Duration::from_secs(2);
 /// round trip, so one more lost packet doubles that time. Plain connections wait as long as tunnels.
 const CLIENT_LIMIT: Duration = LONG_GAP.saturating_mul(5);
 
-/// With fewer calls of plain TCP, the disturbances decide about the median.
+/// With fewer calls of plain TCP, the link has had too little quiet time for a median.
 const CALLS_MIN: usize = 20;
 
 /// Runs `plan` in `lab`, which is not started yet. Returns a line for each bound.
@@ -44,9 +45,10 @@ pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<String> {
 
     // The load meets new gateways, which have not dialled further tunnels yet.
     lab.stop().await?;
-    let times = run_load(lab, plan).await?;
-    if times.plain.len() >= CALLS_MIN {
-        bounds.push(Bound::call_under_load(times.simultaneous().percentile(50)));
+    let (calls, disturbances) = run_load(lab, plan).await?;
+    let times = calls.comparable(&disturbances);
+    if calls.plain.len() >= CALLS_MIN && !times.plain.is_empty() {
+        bounds.push(Bound::call_under_load(times.percentile(50)));
     }
 
     let exceeded: Vec<String> = bounds
@@ -58,8 +60,8 @@ pub async fn run(lab: &mut Lab, plan: &Plan) -> Result<String> {
     Ok(bounds.iter().map(|bound| format!("\n  {bound}")).collect())
 }
 
-/// Runs the clients and disturbances. Returns the times of the chatty clients' calls.
-async fn run_load(lab: &mut Lab, plan: &Plan) -> Result<Twins<Vec<TimedCall>>> {
+/// Runs the clients and disturbances. Returns the chatty clients' calls, and the time of each disturbance.
+async fn run_load(lab: &mut Lab, plan: &Plan) -> Result<(Twins<Vec<TimedCall>>, Vec<Range<Instant>>)> {
     pair::start(lab, plan.gateways.clusterset(), plan.link).await?;
 
     let plain = Way::Plain.address(lab).await?;
@@ -81,7 +83,7 @@ async fn run_load(lab: &mut Lab, plan: &Plan) -> Result<Twins<Vec<TimedCall>>> {
         disturbed
     };
     let (outcomes, disturbed) = tokio::join!(clients, disturbed);
-    disturbed?;
+    let disturbances = disturbed?;
     lab.check_processes(&[])?;
 
     let outcomes = outcomes?;
@@ -108,7 +110,7 @@ async fn run_load(lab: &mut Lab, plan: &Plan) -> Result<Twins<Vec<TimedCall>>> {
         &failures[..failures.len().min(5)],
     );
 
-    Ok(Twins {
+    let calls = Twins {
         plain: compared
             .iter()
             .flat_map(|outcome| &outcome.plain)
@@ -121,12 +123,16 @@ async fn run_load(lab: &mut Lab, plan: &Plan) -> Result<Twins<Vec<TimedCall>>> {
             .flatten()
             .copied()
             .collect(),
-    })
+    };
+    Ok((calls, disturbances))
 }
 
-async fn disturb(lab: &Lab, plan: &Plan) -> Result<()> {
+async fn disturb(lab: &Lab, plan: &Plan) -> Result<Vec<Range<Instant>>> {
+    let mut times = Vec::new();
+
     for (disturbance, time) in &plan.disturbances {
         sleep(QUIET).await;
+        let began = Instant::now();
         match disturbance {
             Disturbance::Pause(process) => {
                 lab.fleet.pause(*process)?;
@@ -139,9 +145,10 @@ async fn disturb(lab: &Lab, plan: &Plan) -> Result<()> {
                 pair::set_link(lab, plan.link, &[]);
             }
         }
+        times.push(began..Instant::now());
     }
     sleep(2 * QUIET).await;
-    Ok(())
+    Ok(times)
 }
 
 /// For each way, the times of a client's calls, or its error.
