@@ -287,6 +287,11 @@ impl DrainTarget {
 
         refusals.ask(&connector).await;
         if matches!(drain.end, Some(End::RolledBack(_))) {
+            self.tell(&format!(
+                "  {} accepts {} % again; waiting a few seconds for the warnings of the other clusters",
+                drain.cluster,
+                drain.accepted_percent()
+            ))?;
             refusals.await_report(&connector).await;
         }
         self.refusals = refusals;

@@ -129,6 +129,8 @@ fn a_drain_rolls_back_until_the_receiver_works() {
         "{outcome}"
     );
     assert!(outcome["reason"].to_string().contains("shop/basket"), "{outcome}");
+    let before_the_wait = format!("{AKS} accepts 100 % again");
+    assert!(rolled_back.stderr.contains(&before_the_wait), "{rolled_back:?}");
     stage.await_answers(AKS, Some(AKS));
 
     // A busy machine makes calls slow, which must not count here.
@@ -153,7 +155,10 @@ fn a_drain_rolls_back_when_the_receiver_fails_and_survives_the_leading_broker() 
         await_share(&stage, 50);
         stage.server_in_eks.answer_with(500);
         let broken = Instant::now();
-        (drain.join().expect("the command starts"), broken.elapsed())
+        // The command ends later, because it waits for warnings that explain the rollback.
+        await_share(&stage, 100);
+        let took = broken.elapsed();
+        (drain.join().expect("the command starts"), took)
     });
     let outcome = rolled_back.json();
     println!("rolled back after {took:.1?}: {}", outcome["reason"]);
