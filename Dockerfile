@@ -1,6 +1,6 @@
 # Builds Tombolo's image on any host with Docker, also on a Mac:
 #
-#     docker build --tag localhost/tombolo:0.7.0 .
+#     docker build --tag localhost/tombolo:0.8.0 .
 #
 # On Debian, `make dist` builds a smaller image, without a shell, and needs no container engine.
 FROM rust:1.100.1-bookworm AS build

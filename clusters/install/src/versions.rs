@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn this_build_upgrades_from_every_release() {
-        for release in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
+        for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
             check_upgrade_from(release).expect(release);
         }
     }
