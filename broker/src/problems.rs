@@ -12,10 +12,8 @@ use crate::limits::{PROBLEM_TEXT_MAX_BYTES, PROBLEMS_MAX};
 #[derive(Debug, Default)]
 pub struct ReportedProblems {
     members: BTreeMap<ClusterId, Vec<v1::ClusterProblem>>,
-    /// Members whose agent does not follow drains.
+    /// Members whose agent is older than 0.7.
     outdated: BTreeSet<ClusterId>,
-    /// Members whose agent ignores the priorities of exports.
-    without_priorities: BTreeSet<ClusterId>,
 }
 
 impl ReportedProblems {
@@ -40,10 +38,9 @@ impl ReportedProblems {
     pub fn forget(&mut self, member: &ClusterId) {
         self.members.remove(member);
         self.outdated.remove(member);
-        self.without_priorities.remove(member);
     }
 
-    /// Notes whether the agent of `member` is too old to follow drains.
+    /// Notes whether the agent of `member` is older than 0.7.
     pub fn set_outdated(&mut self, member: &ClusterId, is_outdated: bool) {
         if is_outdated {
             self.outdated.insert(member.clone());
@@ -52,25 +49,10 @@ impl ReportedProblems {
         }
     }
 
-    /// The members that are too old to follow drains.
+    /// The members whose agent is older than 0.7.
     #[must_use]
     pub fn outdated(&self) -> Vec<String> {
         self.outdated.iter().map(ToString::to_string).collect()
-    }
-
-    /// Notes whether the agent of `member` follows the priorities of exports.
-    pub fn set_follows_priorities(&mut self, member: &ClusterId, follows: bool) {
-        if follows {
-            self.without_priorities.remove(member);
-        } else {
-            self.without_priorities.insert(member.clone());
-        }
-    }
-
-    /// The members that are too old to follow priorities.
-    #[must_use]
-    pub fn without_priorities(&self) -> Vec<String> {
-        self.without_priorities.iter().map(ToString::to_string).collect()
     }
 
     /// All problems, for a reply to an operator.

@@ -108,9 +108,6 @@ pub struct PublishStream {
     last: StreamPosition,
     /// Between `init` and `init_done`: the keys of the full state so far.
     full_state: Option<BTreeSet<ServiceKey>>,
-    /// Whether the group refuses late writes of earlier streams. Groups with older brokers do not, so a late write
-    /// may still undo an unchanged export.
-    is_fenced: bool,
     /// Exports that the next write may change.
     next: Changes,
     /// Exports that the last write may change. It may not be applied yet.
@@ -145,12 +142,10 @@ impl PublishStream {
         }
     }
 
-    /// A stream that was granted `epoch` at log index `opened`. `state` must include that log entry.
+    /// A stream that was granted `epoch` at log index `opened`.
     #[must_use]
-    pub fn new(state: &State, cluster: ClusterId, epoch: u64, opened: u64) -> Self {
-        let member = state.members.get(&cluster);
+    pub fn new(cluster: ClusterId, epoch: u64, opened: u64) -> Self {
         Self {
-            is_fenced: member.is_some_and(|member| member.last_write.stream >= opened),
             next: Changes::default(),
             in_flight: Changes::default(),
             cluster,
@@ -294,8 +289,7 @@ impl PublishStream {
             };
             return rejected(sequence, key, &refusal);
         }
-        let is_unchanged = self.is_fenced
-            && stored_export.is_some_and(|stored_export| stored_export.export == export)
+        let is_unchanged = stored_export.is_some_and(|stored_export| stored_export.export == export)
             && !self.next.may_change(&named)
             && !self.in_flight.may_change(&named);
         let proposal = Proposal {

@@ -6,7 +6,6 @@
 
 mod brokers;
 mod clock;
-mod compat;
 mod declared;
 mod drains;
 mod drill_guard;
@@ -21,6 +20,7 @@ mod operators;
 pub mod refusal;
 mod residency;
 mod settings;
+mod stored;
 mod tokens;
 mod trust;
 

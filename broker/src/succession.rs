@@ -14,8 +14,6 @@ pub struct Voter {
     pub id: u64,
     /// Whether it has answered a moment ago.
     pub is_answering: bool,
-    /// Whether it knows the transfer of leadership. Brokers before 0.4 do not.
-    pub knows_transfer: bool,
     /// Whether its own calls to the leader fail.
     pub cannot_dial_leader: bool,
     /// Whether the transfers of entries to it fail.
@@ -95,13 +93,13 @@ pub fn have_own_majority(others: &[Voter]) -> bool {
     2 * others.iter().filter(|voter| voter.is_answering).count() > others.len() + 1
 }
 
-/// The answering voter with the longest log. None if a voter would ignore the transfer.
+/// The answering voter with the longest log.
 #[must_use]
 pub fn successor(others: &[Voter]) -> Option<u64> {
-    let answering = || others.iter().filter(|voter| voter.is_answering);
-    let best = answering().max_by_key(|voter| (voter.matched, Reverse(voter.id)))?;
+    let answering = others.iter().filter(|voter| voter.is_answering);
+    let best = answering.max_by_key(|voter| (voter.matched, Reverse(voter.id)))?;
 
-    answering().all(|voter| voter.knows_transfer).then_some(best.id)
+    Some(best.id)
 }
 
 #[cfg(test)]
@@ -109,12 +107,11 @@ mod tests {
     use super::*;
 
     /// A letter for each voter: `w` works, `l` has the longest log, `b` is blocked from the leader, `e` gets no
-    /// entries, `d` is down, `o` is old.
+    /// entries, `d` is down.
     fn voters(letters: &str) -> Vec<Voter> {
         let voter = |(id, letter)| Voter {
             id,
             is_answering: letter != 'd',
-            knows_transfer: !"od".contains(letter),
             cannot_dial_leader: letter == 'b',
             gets_no_entries: letter == 'e',
             matched: if "ld".contains(letter) { 9 } else { 8 },
@@ -187,7 +184,6 @@ mod tests {
         let table = [
             ("", None),
             ("dd", None),
-            ("lo", None),
             ("ww", Some(2)),
             ("wl", Some(3)),
             ("dw", Some(3)),

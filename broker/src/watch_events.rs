@@ -136,7 +136,6 @@ pub fn member_entry(member: &Member) -> Entry {
         joined_revision: member.joined,
         trust_acked: member.trust_acked,
         publish_epoch: member.publish_epoch,
-        has_published: member.publish_epoch != 0 && member.published_epoch == member.publish_epoch,
     })
 }
 
@@ -148,21 +147,11 @@ pub(crate) fn export_key(service: &ServiceKey, cluster: &ClusterId) -> v1::Expor
 }
 
 /// The changes that a watcher at `revision` does not have yet. A new stream always gets the running drill, which clients
-/// do not cache. It also gets what the cache may lack because an older release wrote it: the broker list, the settings of
-/// members, confinements, and the bundles of other trust domains.
+/// do not cache.
 #[must_use]
 pub fn missed_changes(state: &State, changes: &WatchLog, revision: u64, is_new_stream: bool) -> CatchUp {
     let mut missed = changes.since(revision, state.applied);
     if let (CatchUp::Changes(keys), true) = (&mut missed, is_new_stream) {
-        keys.insert(EntryKey::Brokers);
-        let with_settings = state.members.values().filter(|member| member.has_settings());
-        keys.extend(with_settings.map(|member| EntryKey::Member(member.view.id.clone())));
-        keys.extend(state.confined.keys().cloned().map(EntryKey::Confinement));
-        let with_domains = state
-            .trust
-            .iter()
-            .filter(|trust| !trust.external.domains.is_empty());
-        keys.extend(with_domains.map(|_| EntryKey::Trust));
         let running = state.drills.running.iter();
         keys.extend(running.map(|running| EntryKey::Drill(running.drill.id)));
     }

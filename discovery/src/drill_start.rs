@@ -45,9 +45,9 @@ impl DrillStart {
     /// How long the drill has run. Both times come from the brokers' clock; `broker_unix_ms` is its current time.
     #[must_use]
     pub fn age(self, drill: &AnnouncedDrill, broker_unix_ms: u64) -> Duration {
-        match (self, drill.started_unix_ms) {
-            (Self::Earlier, Some(started)) => Duration::from_millis(broker_unix_ms.saturating_sub(started)),
-            _ => Duration::ZERO,
+        match self {
+            Self::Earlier => Duration::from_millis(broker_unix_ms.saturating_sub(drill.started_unix_ms)),
+            Self::Now => Duration::ZERO,
         }
     }
 }

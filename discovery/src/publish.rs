@@ -258,14 +258,6 @@ impl Publisher {
         }
     }
 
-    /// Sends the export of `key` again. The brokers have accepted it, but have dropped a part that one of them cannot read.
-    pub fn resend(&mut self, key: &ServiceKey) {
-        if let Some(held) = self.stream.as_mut().and_then(|stream| stream.held.get_mut(key)) {
-            *held = None;
-            self.mark_dirty(key.clone());
-        }
-    }
-
     /// Restores the last accepted version of a refused export from the brokers' state. A restarted agent needs it as the
     /// fallback. Returns true if there is something to send now.
     pub fn restore_last_accepted(&mut self, export: &Export) -> bool {

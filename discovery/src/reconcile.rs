@@ -1,7 +1,6 @@
 //! The complete state of the agent. Pure: it receives events and returns what to publish ([`Publication`]), what to serve
 //! ([`Step`]) and what the platform must know ([`View`](crate::platform::View)).
 
-mod compat;
 mod conditions;
 mod output;
 mod policies;
@@ -34,7 +33,6 @@ use crate::outages::Outages;
 use crate::platform::{AssignedAddresses, ClusterProblem, ExportState, OwnGateways};
 use crate::watched::{BatchStatus, Changes, ClustersetState, Trust, WatchError, WatchState};
 
-pub use self::compat::dropped_priorities_warning;
 pub use self::output::{Publication, Step};
 use self::refusals::Refusal;
 

@@ -41,8 +41,8 @@ pub struct Trust {
 pub struct AnnouncedDrill {
     /// The rehearsed failure.
     pub drill: Drill,
-    /// Start time by the brokers' clock, milliseconds since the Unix epoch. None if the broker is too old to send it.
-    pub started_unix_ms: Option<u64>,
+    /// Start time by the brokers' clock, milliseconds since the Unix epoch.
+    pub started_unix_ms: u64,
 }
 
 /// A complete state of the clusterset at one revision.
@@ -146,7 +146,7 @@ impl ClustersetState {
             }
             Entry::Drill(drill) => {
                 let announced = AnnouncedDrill {
-                    started_unix_ms: (drill.started_unix_ms != 0).then_some(drill.started_unix_ms),
+                    started_unix_ms: drill.started_unix_ms,
                     drill: Drill::try_from(drill).map_err(|invalid| invalid.within("drill"))?,
                 };
                 changes.services.insert(announced.drill.service.clone());

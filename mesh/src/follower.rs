@@ -231,7 +231,6 @@ mod tests {
                 });
                 let object = PolicyObject {
                     created_ms: 1,
-                    typed_document: None,
                     document: route.to_string(),
                 };
                 snapshot
@@ -351,7 +350,6 @@ mod tests {
             });
             let object = Arc::new(PolicyObject {
                 created_ms: 1,
-                typed_document: None,
                 document: document.to_string(),
             });
             snapshot.policies.insert(name.to_owned(), Arc::clone(&object));

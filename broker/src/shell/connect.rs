@@ -20,7 +20,7 @@ use tower::service_fn;
 
 use crate::group_clock::GroupClock;
 use crate::limits::{BROKERS_MAX, PEER_MESSAGE_MAX_BYTES};
-use crate::stored;
+use crate::stored::OutdatedBrokers;
 use crate::succession::FailingTransfers;
 
 /// Time limit for connecting, including the TLS handshake: several round trips across regions.
@@ -47,8 +47,6 @@ pub enum Lane {
 pub struct Answer {
     /// When it arrived.
     pub at: Instant,
-    /// The newest stored format that the broker reads.
-    pub reads_format: u32,
     /// Whether the broker's own calls to its leader fail.
     pub cannot_dial_leader: bool,
 }
@@ -62,7 +60,7 @@ pub struct Peers {
     trust: Arc<TrustStore>,
     certs: Arc<CertStore>,
     channels: Mutex<BTreeMap<(u64, SocketAddr, Lane), Channel>>,
-    formats: Mutex<stored::ReadableFormats>,
+    outdated: Mutex<OutdatedBrokers>,
     answers: Mutex<BTreeMap<u64, Answer>>,
     transfers: Mutex<FailingTransfers>,
 }
@@ -76,7 +74,7 @@ impl Peers {
             trust,
             certs,
             channels: Mutex::default(),
-            formats: Mutex::default(),
+            outdated: Mutex::default(),
             answers: Mutex::default(),
             transfers: Mutex::default(),
             group_clock: Mutex::default(),
@@ -105,7 +103,6 @@ impl Peers {
     pub fn record_answer(&self, id: u64, reply: &v1::RaftMessage) {
         let answer = Answer {
             at: self.seams.clock.now(),
-            reads_format: reply.reads_format,
             cannot_dial_leader: reply.cannot_dial_leader,
         };
 
@@ -161,15 +158,17 @@ impl Peers {
         self.answers.lock().get(&id).copied()
     }
 
-    /// Records that broker `id` reads stored formats up to `format`. 0 means that the broker is too old to report it.
+    /// Records that broker `id` reads stored formats up to `format`.
     pub fn record_format(&self, id: u64, format: u32) {
-        self.formats.lock().note(id, format);
+        let now = self.seams.clock.now().into_std();
+        self.outdated.lock().record(id, format, now);
     }
 
-    /// The newest stored format that all of `brokers` read; see [`stored::ReadableFormats::common`].
+    /// Whether broker `id` runs, and cannot read what this broker writes.
     #[must_use]
-    pub fn common_format(&self, brokers: impl Iterator<Item = u64>, written: impl Fn() -> u32) -> u32 {
-        self.formats.lock().common(brokers, written)
+    pub fn is_outdated(&self, id: u64) -> bool {
+        let now = self.seams.clock.now().into_std();
+        self.outdated.lock().contains(id, now)
     }
 
     fn channel(&self, id: u64, address: SocketAddr) -> Channel {

@@ -169,9 +169,7 @@ impl Broker {
         match outcomes.pop() {
             Some(CommandResult::Done(reply)) => Ok((reply, index)),
             Some(CommandResult::Refused { class, message }) => Err(refused(class, message)),
-            None => Err(Status::internal(
-                "the leader returned no outcome; upgrade the older broker",
-            )),
+            None => Err(Status::internal("the leader returned no outcome")),
         }
     }
 

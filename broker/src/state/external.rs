@@ -28,10 +28,6 @@ pub enum ExternalRefusal {
         "the new root has no chain from your CA, so others could not verify workloads; run `tombolo ca install` first, or force it"
     )]
     ChainMissing,
-    #[error(
-        "this needs brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
-    )]
-    NeedsUpgrade,
     #[error("{0} is the trust domain of this clusterset; name the other one")]
     OwnDomain(ForeignDomain),
     #[error("the trust domain {0} is not trusted; see `tombolo trust list`")]
@@ -43,7 +39,7 @@ pub enum ExternalRefusal {
 impl ExternalRefusal {
     pub(super) fn class(&self) -> Class {
         match self {
-            Self::RootDropped | Self::ChainMissing | Self::NeedsUpgrade => Class::Precondition,
+            Self::RootDropped | Self::ChainMissing => Class::Precondition,
             Self::OwnDomain(_) => Class::Invalid,
             Self::UnknownDomain(_) => Class::NotFound,
             Self::TooManyDomains => Class::Exhausted,
@@ -52,7 +48,7 @@ impl ExternalRefusal {
 }
 
 impl ExternalTrust {
-    /// Whether brokers of earlier releases lose nothing.
+    /// Whether there is no chain and no other trust domain.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

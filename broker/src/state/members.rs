@@ -33,8 +33,6 @@ pub struct Member {
     pub lagging: String,
     /// Current epoch of its publisher. Writes with an older epoch are refused.
     pub publish_epoch: u64,
-    /// The newest epoch in which something was published.
-    pub published_epoch: u64,
     /// Position of its last applied write. Writes before this position are refused.
     pub last_write: StreamPosition,
     /// Log index of the last reservation change. Streams opened before it must publish their full state again.
@@ -43,14 +41,6 @@ pub struct Member {
     pub keys: Vec<IssuedKey>,
     /// The newest intermediate certificate, DER.
     pub intermediate: Bytes,
-}
-
-impl Member {
-    /// Whether an operator has changed its share, weight, cost or labels.
-    #[must_use]
-    pub fn has_settings(&self) -> bool {
-        self.view.steering != Steering::default() || !self.view.labels.is_empty()
-    }
 }
 
 /// Result of a successful join check.
@@ -153,7 +143,6 @@ impl Entry<'_> {
             trust_acked: 0,
             lagging: String::new(),
             publish_epoch,
-            published_epoch: 0,
             last_write: StreamPosition::default(),
             resync: 0,
             keys: vec![IssuedKey {
@@ -253,13 +242,7 @@ impl Entry<'_> {
             return Err(Refusal::StaleWrite(cluster.clone()));
         }
         member.last_write = position;
-        let reply = self.decide(command)?;
-        let member = self.member(cluster)?;
-        if member.published_epoch != member.publish_epoch {
-            member.published_epoch = member.publish_epoch;
-            self.changed.insert(EntryKey::Member(cluster.clone()));
-        }
-        Ok(reply)
+        self.decide(command)
     }
 
     pub(super) fn open_publish(

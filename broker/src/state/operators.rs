@@ -1,5 +1,5 @@
-//! The operators that were created or revoked. An operator that is not listed has access too: the first one, and those that earlier
-//! releases have certified.
+//! The operators that were created or revoked. An operator that is not listed has access too: the first one, and those that were
+//! certified before the stored state had this list.
 
 use tombolo_trust::{OperatorName, SpiffeError};
 

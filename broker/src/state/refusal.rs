@@ -144,10 +144,6 @@ pub enum Refusal {
     TooManyGrants,
     #[error("more than {most} services would have a grant for all exporters; lift some with `importers: all`", most = limits::SERVICE_GRANTS_MAX)]
     TooManyServiceGrants,
-    #[error(
-        "settings and grants for all exporters need brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
-    )]
-    SettingsNeedUpgrade,
     #[error("{most} namespaces are reserved, the maximum; clear some", most = limits::RESERVATIONS_MAX)]
     TooManyReservations,
     #[error("the reservation of namespace {0} names no cluster; name one, or clear it")]
@@ -180,10 +176,6 @@ pub enum Refusal {
     BrokerIdZero,
     #[error("broker {0} exists already with other addresses; remove it first, and add it under a new id")]
     BrokerExists(u64),
-    #[error(
-        "the address of a broker can change only when all brokers run release 0.4 or later; upgrade them first"
-    )]
-    BrokerAddressNeedsUpgrade,
     #[error("address {address} belongs to broker {owner}; give each broker its own")]
     BrokerAddressTaken { address: String, owner: u64 },
     #[error("the group has {most} brokers, its maximum; remove one first", most = limits::BROKERS_MAX)]
@@ -192,6 +184,8 @@ pub enum Refusal {
     BrokerUnknown(u64),
     #[error("broker {0} is the last one; removing it would destroy the clusterset")]
     LastBroker(u64),
+    #[error("broker {0} is older than 0.7, and cannot read this change; upgrade it to 0.7 first")]
+    BrokerOutdated(u64),
 
     // Operators.
     #[error("the operator {0} exists or was revoked; names are never used again: choose another")]
@@ -202,10 +196,6 @@ pub enum Refusal {
     OperatorRevokesItself,
     #[error("the clusterset has had {most} operators, its maximum", most = limits::OPERATORS_MAX)]
     TooManyOperators,
-    #[error(
-        "creating and revoking operators needs brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
-    )]
-    OperatorsNeedUpgrade,
 
     // Drains and the settings of clusters.
     #[error(
@@ -232,10 +222,6 @@ pub enum Refusal {
     LabelUnused(String),
     #[error("{most} namespaces are confined, the maximum; free some with `tombolo grant unconfine`", most = limits::CONFINEMENTS_MAX)]
     TooManyConfinements,
-    #[error(
-        "drains, confinements and the settings of clusters need brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
-    )]
-    SteeringNeedsUpgrade,
 
     // Drills.
     #[error("drill {id} is running; one at a time: wait, or stop it with `tombolo drill stop`", id = running.0)]
@@ -250,10 +236,6 @@ pub enum Refusal {
         "a drill of kind {0} kills a process; only the one machine of `tombolo up` can do it: add --real"
     )]
     DrillNeedsReal(&'static str),
-    #[error(
-        "this kind of drill needs brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
-    )]
-    DrillNeedsUpgrade,
     #[error("no cluster exports {0}, so a drill has nothing to call; see `tombolo get exports`")]
     DrillWithoutExport(ServiceKey),
     #[error("cluster {0} cannot fail and send the drill's traffic at once; choose another --from")]
@@ -286,16 +268,10 @@ pub enum Refusal {
     DrillKillsNothing(&'static str),
     #[error("there is no drill {0}; the last {most} are remembered", most = limits::DRILLS_KEPT)]
     DrillUnknown(u64),
-    #[error(
-        "drill {0} has no record, because a broker was older than 0.7 when it began, or because of a restore"
-    )]
+    #[error("drill {0} has no record; the brokers may have been restored from a backup")]
     DrillUnrecorded(u64),
     #[error("drill {0} has another verdict already")]
     DrillJudged(u64),
-    #[error(
-        "records of drills need brokers of this release: one of this group is older, or has not answered yet; see `tombolo status`, and upgrade or start it"
-    )]
-    DrillRecordsNeedUpgrade,
     #[error("drill {drill} is reported by cluster {from}, not by {asked}")]
     DrillForeignReport {
         drill: u64,
@@ -358,19 +334,14 @@ impl Refusal {
             | Self::RotationStep { .. }
             | Self::RotationLags { .. }
             | Self::BrokerRetired(_)
-            | Self::BrokerAddressNeedsUpgrade
             | Self::LastBroker(_)
+            | Self::BrokerOutdated(_)
             | Self::DrainRunning(_)
             | Self::DrainLeavesCalls { .. }
             | Self::LabelUnused(_)
-            | Self::SteeringNeedsUpgrade
-            | Self::SettingsNeedUpgrade
             | Self::DrillRunning { .. }
             | Self::DrillNotExported { .. }
-            | Self::DrillNeedsUpgrade
-            | Self::DrillRecordsNeedUpgrade
             | Self::DrillJudged(_)
-            | Self::OperatorsNeedUpgrade
             | Self::DrillWithoutExport(_)
             | Self::DrillStrandsCallers { .. }
             | Self::NotDrained(_)

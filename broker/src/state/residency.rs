@@ -1,7 +1,7 @@
 //! Settings and labels of clusters, and namespaces that are confined to clusters with the same label.
 //!
-//! Watchers get a confinement, and a grant for all exporters, as ordinary grants. So members of earlier releases enforce both. These
-//! grants are derived and never stored.
+//! Watchers get a confinement, and a grant for all exporters, as ordinary grants. So members need only one rule. These grants
+//! are derived and never stored.
 
 use std::collections::BTreeSet;
 

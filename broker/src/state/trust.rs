@@ -55,7 +55,7 @@ pub struct Trust {
     pub stage: Stage,
     /// Keys of clusters that were evicted, left, or were replaced.
     pub denied: Vec<DeniedKey>,
-    /// The key of the last root that was dropped by force. Connections that rely on it end. Brokers before release 0.4 forget it, so
+    /// The key of the last root that was dropped by force. Connections that rely on it end. A stored state may lack it, so
     /// it must decide no command.
     pub revoked_root: Option<Fingerprint>,
     /// Log index of the last change.

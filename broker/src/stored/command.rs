@@ -12,7 +12,7 @@ use super::records::{
     store_broker, store_grant, store_reservation,
 };
 use super::steering::{store_cluster_change, store_confinement};
-use super::{Corrupt, FIRST, FORMAT, array, format, required};
+use super::{Corrupt, FORMAT, array, required};
 use crate::command::{Batch, Command, Join, RotationStep, StreamPosition};
 
 /// Encodes a log entry.
@@ -20,7 +20,7 @@ use crate::command::{Batch, Command, Join, RotationStep, StreamPosition};
 pub fn encode_batch(batch: &Batch) -> Bytes {
     let commands = batch.commands.iter().map(store).collect();
     stored::Batch {
-        format: format::of_commands(&batch.commands),
+        format: FORMAT,
         unix_ms: batch.unix_ms,
         commands,
     }
@@ -47,13 +47,12 @@ pub fn decode_batch(bytes: Bytes) -> Result<Batch, Corrupt> {
     })
 }
 
-/// Encodes commands that are forwarded to the leader. Call [`super::limit`] first, so that the leader can read them.
-/// The leader sets the time.
+/// Encodes commands that are forwarded to the leader. The leader sets the time.
 #[must_use]
 pub fn encode_commands(commands: &[Command]) -> Bytes {
     let commands = commands.iter().map(store).collect();
     stored::Batch {
-        format: FIRST,
+        format: FORMAT,
         unix_ms: 0,
         commands,
     }

@@ -15,7 +15,7 @@ use super::records::{
 };
 use super::settings::{load_settings, store_settings};
 use super::steering::store_confinement;
-use super::{Corrupt, FORMAT, array, format, required};
+use super::{Corrupt, FORMAT, array, required};
 use crate::command::StreamPosition;
 use crate::state::{
     Brokers, DeniedKey, Drills, FinishedDrill, IssuedKey, Member, RunningDrill, Stage, Standing, State,
@@ -53,7 +53,7 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         report: drill.report.clone().unwrap_or_default(),
     };
     stored::State {
-        format: format::format_of_state(state),
+        format: FORMAT,
         incarnation: *incarnation,
         clusterset: clusterset.as_ref().map(ToString::to_string).unwrap_or_default(),
         clock_ms: *clock_ms,
@@ -282,7 +282,6 @@ impl From<&Member> for stored::Member {
             trust_acked: member.trust_acked,
             lagging: member.lagging.clone(),
             publish_epoch: member.publish_epoch,
-            published_epoch: member.published_epoch,
             stream: member.last_write.stream,
             write: member.last_write.write,
             resync: member.resync,
@@ -308,7 +307,6 @@ impl TryFrom<stored::Member> for Member {
             trust_acked: member.trust_acked,
             lagging: member.lagging,
             publish_epoch: member.publish_epoch,
-            published_epoch: member.published_epoch,
             last_write: StreamPosition {
                 stream: member.stream,
                 write: member.write,

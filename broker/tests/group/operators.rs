@@ -98,12 +98,13 @@ async fn a_revoked_operator_is_refused_and_cannot_hide_behind_another_name() {
     let admin = &broker.operator;
     let api = broker.node.config.api;
     let kim = create(admin, api, "kim").await.unwrap();
-    assert_eq!(
+    let for_others = [
         issue(&kim, api, "operator/admin").await,
-        Some(Code::AlreadyExists)
-    );
-    assert_eq!(issue(admin, api, "operator/kim").await, Some(Code::AlreadyExists));
-    assert_eq!(issue(admin, api, "operator/second").await, None);
+        issue(admin, api, "operator/kim").await,
+        issue(admin, api, "operator/second").await,
+    ];
+    assert_eq!(for_others, [Some(Code::PermissionDenied); 3]);
+    create(admin, api, "second").await.unwrap();
     let mut connected = admin.at(api);
     let request = v1::WatchRequest {
         protocol_version: 1,

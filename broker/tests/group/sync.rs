@@ -294,7 +294,7 @@ async fn a_new_leader_answers_the_first_renewal() {
 }
 
 #[tokio::test]
-async fn operators_see_the_members_that_ignore_priorities() {
+async fn operators_see_the_members_that_are_too_old() {
     let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
@@ -482,22 +482,15 @@ async fn an_invalid_export_in_a_full_state_keeps_the_stored_one() {
 }
 
 #[tokio::test]
-async fn only_a_watcher_that_asks_gets_changes_and_a_new_stream_begins_with_the_whole_export() {
+async fn a_watcher_gets_changes_and_a_new_stream_begins_with_the_whole_export() {
     let group = single().await;
     let api = group.node.config.api;
     let west = group.operator.join(api, "west").await;
     let mut publisher = full_state(&west, api, &[]).await;
     publisher.upsert(10, west.export("shop/cart", 200)).await.unwrap();
 
-    let request = v1::WatchRequest {
-        protocol_version: 1,
-        endpoint_changes: true,
-        ..Default::default()
-    };
-    let mut current = west.watch_with(api, request).await.unwrap();
-    let mut earlier = west.watch(api, 0, 0).await.unwrap();
+    let mut current = west.watch(api, 0, 0).await.unwrap();
     let done = init_done(&mut current).await;
-    init_done(&mut earlier).await;
 
     publisher.upsert(11, west.export("shop/cart", 201)).await.unwrap();
     let bytes = current.until(|event| match event {
@@ -506,13 +499,7 @@ async fn only_a_watcher_that_asks_gets_changes_and_a_new_stream_begins_with_the_
     });
     assert!(bytes.await < 100);
 
-    let resumed = v1::WatchRequest {
-        incarnation: done.incarnation,
-        revision: done.revision,
-        ..request
-    };
-    for mut watch in [earlier, west.watch_with(api, resumed).await.unwrap()] {
-        let (record, _) = watch.until(export_of).await;
-        assert_eq!(record.export.unwrap().slices[0].endpoints.len(), 201);
-    }
+    let mut resumed = west.watch(api, done.incarnation, done.revision).await.unwrap();
+    let (record, _) = resumed.until(export_of).await;
+    assert_eq!(record.export.unwrap().slices[0].endpoints.len(), 201);
 }

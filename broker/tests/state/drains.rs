@@ -183,13 +183,7 @@ fn drains_are_refused_with_a_reason() {
     );
     check(&mut log, drain("nobody", &[0], false), "not a member");
     check(&mut log, drain("east", &[0, 50], false), "the steps must fall");
-    assert!(
-        refuse(&[drain("west", &[0], true)], 5).is_some(),
-        "older brokers cannot read it"
-    );
-    assert!(format_of_state(&log.state) < 6);
     log.done(drain("west", &[0], true));
-    assert_eq!(format_of_state(&log.state), 12);
     check(&mut log, drain("east", &[0], false), "a drain of west is running");
     check(
         &mut log,
@@ -218,23 +212,25 @@ fn a_receiver_that_is_evicted_rolls_back_at_once() {
 }
 
 #[test]
-fn a_group_with_an_older_broker_drains_by_the_older_rules() {
-    for (readable, rules, written) in [
-        (7, Rules::Failures, 6),
-        (8, Rules::AllAnswers, 8),
-        (10, Rules::MovedCalls, 9),
-        (11, Rules::PublicCalls, 11),
-        (12, Rules::LostPublicCalls, 12),
+fn a_stored_drain_keeps_its_rules() {
+    for rules in [
+        Rules::Failures,
+        Rules::AllAnswers,
+        Rules::MovedCalls,
+        Rules::PublicCalls,
+        Rules::LostPublicCalls,
     ] {
-        let mut log = Log::busy();
         let mut start = drain("west", &[0], false);
-        tombolo_broker::stored::limit(&mut start, readable);
-        assert!(refuse(std::slice::from_ref(&start), readable).is_none());
+        if let Command::StartDrain { schedule, .. } = &mut start {
+            schedule.rules = rules;
+        }
 
+        let mut log = Log::busy();
         log.done(start);
         log.after(1);
-        assert_eq!(log.state.running_drain().unwrap().schedule.rules, rules);
-        assert_eq!(format_of_state(&log.state), written);
+
+        let stored = decode_state(encode_state(&log.state).into()).unwrap();
+        assert_eq!(stored.running_drain().unwrap().schedule.rules, rules);
     }
 }
 
@@ -246,7 +242,6 @@ fn connections_are_closed_only_while_the_cluster_is_drained() {
     };
     let closing = |log: &Log| log.state.members[&cluster("west")].view.steering.closing;
     let mut log = Log::busy();
-    assert!(refuse(&[close()], 7).is_some());
 
     log.done(drain("west", &[0], false));
     log.after(STEP_MS);

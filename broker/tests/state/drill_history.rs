@@ -75,7 +75,6 @@ fn a_drill_is_recorded_when_it_begins_and_gets_one_verdict() {
 
     let stored = decode_state(encode_state(&log.state).into()).unwrap();
     assert_eq!(stored.drills, log.state.drills);
-    assert_eq!(format_of_state(&stored), 12);
 }
 
 #[test]
@@ -98,16 +97,4 @@ fn skips_push_out_neither_the_last_proof_nor_a_failure() {
 
     assert_eq!(verdicts(&log).len(), limits::DRILL_RECORDS_KEPT);
     assert_eq!(verdicts(&log)[..3], ["passed", "failed", "skipped"]);
-}
-
-#[test]
-fn beside_an_older_broker_only_a_drill_by_hand_begins() {
-    let is_refused = |mut command| {
-        limit(&mut command, 11);
-        refuse(&[command], 11).is_some()
-    };
-
-    assert!(!is_refused(start_by(false)));
-    assert!(is_refused(start_by(true)));
-    assert!(is_refused(judge(1, Outcome::Passed)));
 }

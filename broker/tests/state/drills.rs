@@ -9,10 +9,7 @@ fn a_new_watch_stream_always_gets_the_running_drill() {
     let changes = WatchLog::new(9, log.state.applied);
     let missed = |begins| missed_changes(&log.state, &changes, log.state.applied, begins);
     let id = log.state.drills.running.as_ref().unwrap().drill.id;
-    assert_eq!(
-        missed(true),
-        CatchUp::Changes([EntryKey::Drill(id), EntryKey::Brokers].into())
-    );
+    assert_eq!(missed(true), CatchUp::Changes([EntryKey::Drill(id)].into()));
     assert_eq!(missed(false), CatchUp::Changes(BTreeSet::new()));
 }
 

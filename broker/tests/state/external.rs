@@ -17,9 +17,8 @@ fn external(log: &Log) -> &ExternalTrust {
     &log.state.trust.as_ref().unwrap().external
 }
 
-/// Applies a command that older brokers must not get, after it was stored and read again.
+/// Applies a command, and checks that it and the resulting state can be stored.
 fn apply_stored(log: &mut Log, command: Command) {
-    assert!(refuse(std::slice::from_ref(&command), 6).is_some());
     let batch = Batch {
         unix_ms: 1,
         commands: vec![command.clone()],
@@ -27,7 +26,6 @@ fn apply_stored(log: &mut Log, command: Command) {
     assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
     log.done(command);
     assert_eq!(decode_state(encode_state(&log.state).into()).unwrap(), log.state);
-    assert_eq!(format_of_state(&log.state) == 7, !external(log).is_empty());
 }
 
 #[test]

@@ -27,11 +27,8 @@ use tombolo_broker::command::{
 use tombolo_broker::limits;
 use tombolo_broker::publishing::{Proposal, PublishStream, RequestEffect};
 use tombolo_broker::state::{Class, EntryKey, Refusal, RunningDrill, State, Verdict, apply};
-use tombolo_broker::stored::{
-    CommandResult, FIRST, FORMAT, ReadableFormats, decode_batch, decode_state, encode_batch, encode_state,
-    format_of_state, limit, refuse,
-};
-use tombolo_broker::watch_events::{member_entry, missed_changes};
+use tombolo_broker::stored::{decode_batch, decode_state, encode_batch, encode_state};
+use tombolo_broker::watch_events::missed_changes;
 use tombolo_broker::watch_log::{CatchUp, WatchLog};
 use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
 use tombolo_clusterset::model::export::SessionAffinity;

@@ -88,7 +88,7 @@ fn writes_of_old_epochs_are_refused_and_changed_exports_keep_their_precedence() 
 fn open_stream(log: &mut Log) -> PublishStream {
     let opening = PublishStream::open(&log.state, cluster("west"), 1, describe("west"));
     assert_eq!(log.done(opening), Reply::Granted { epoch: 1 });
-    PublishStream::new(&log.state, cluster("west"), 1, log.index)
+    PublishStream::new(cluster("west"), 1, log.index)
 }
 
 /// The stream's next write: shop/cart with this number of endpoints.
@@ -125,25 +125,6 @@ fn a_late_write_of_an_older_stream_is_refused() {
     ));
     log.done(offer(&mut late, 5));
     assert_eq!(offered(&log), 5);
-}
-
-/// With this field, a superseded agent can recognize whether the new epoch belongs to another agent or to its own
-/// late request.
-#[test]
-fn member_entries_show_whether_the_current_epoch_has_published() {
-    let mut log = Log::busy();
-    let has_published = |log: &Log| match member_entry(&log.state.members[&cluster("west")]) {
-        Entry::Member(member) => member.has_published,
-        other => panic!("{other:?}"),
-    };
-    let mut stream = open_stream(&mut log);
-    assert!(!has_published(&log));
-    log.done(offer(&mut stream, 2));
-    assert!(has_published(&log));
-    open_stream(&mut log);
-    assert!(has_published(&log), "the same agent on another stream");
-    log.done(open("west", 0));
-    assert!(!has_published(&log), "the new publisher has not published yet");
 }
 
 /// The first attempt reached a leader that lost its leadership. It is committed when that broker is the leader again.

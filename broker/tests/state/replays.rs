@@ -117,198 +117,36 @@ fn replay(state: &mut State, from: u64, batches: &[Batch]) {
     }
 }
 
-fn describing(network_gateways: &[&str]) -> Command {
-    Command::OpenPublish {
+#[test]
+fn gateways_ingresses_and_priorities_are_stored() {
+    let describe = Command::OpenPublish {
         cluster: cluster("east"),
-        held: 0,
+        held: 1,
         description: Description {
-            network_gateways: network_gateways
-                .iter()
-                .map(|text| text.parse().unwrap())
-                .collect(),
+            network_gateways: vec!["10.244.0.7:7443".parse().unwrap()],
+            ingresses: vec!["shop/public".parse().unwrap()],
             ..describe("net")
         },
-    }
-}
-
-/// The first field in the encoding, which is the format number: tag and value.
-fn encoded_format(encoded: &[u8]) -> (u8, u8) {
-    (encoded[0], encoded[1])
-}
-
-#[test]
-fn ingress_gateways_are_stored_only_if_all_brokers_read_them() {
-    let mut batch = Batch {
-        unix_ms: NOW,
-        commands: vec![Command::OpenPublish {
-            cluster: cluster("east"),
-            held: 0,
-            description: Description {
-                ingresses: vec!["shop/public".parse().unwrap()],
-                ..describe("net")
-            },
-        }],
     };
-    assert_eq!(encoded_format(&encode_batch(&batch)), (0x08, 10));
-    assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
-
-    limit(&mut batch.commands[0], 9);
-    assert_eq!(batch.commands, [describing(&[])]);
-}
-
-#[test]
-fn a_priority_is_stored_only_if_all_brokers_read_it() {
-    let with_priority = |number: &str| {
-        let mut export = export("east", "shop/web", 1);
-        export.priority = number.parse().unwrap();
-        Command::Upsert {
-            epoch: 1,
-            export: Box::new(export),
-        }
+    let upsert = Command::Upsert {
+        epoch: 1,
+        export: Box::new(Export {
+            priority: "1".parse().unwrap(),
+            ..export("east", "shop/web", 1)
+        }),
     };
-    let batch = Batch {
-        unix_ms: NOW,
-        commands: vec![with_priority("1")],
-    };
-    assert_eq!(encoded_format(&encode_batch(&batch)), (0x08, 12));
-    assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
+    let mut log = Log::busy();
 
-    for (format, stored) in [(11, "0"), (12, "1")] {
-        let mut command = with_priority("1");
-        limit(&mut command, format);
-        assert_eq!(command, with_priority(stored));
+    for command in [describe, upsert] {
+        let batch = Batch {
+            unix_ms: NOW,
+            commands: vec![command.clone()],
+        };
+        assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
 
-        let mut log = Log::busy();
         log.done(command);
-        assert_eq!(format_of_state(&log.state) == 12, format == 12);
+        assert_eq!(decode_state(encode_state(&log.state).into()).unwrap(), log.state);
     }
-}
-
-#[test]
-fn the_oldest_sufficient_format_is_written() {
-    let batch = |command| Batch {
-        unix_ms: NOW,
-        commands: vec![command],
-    };
-    let old = batch(describing(&[]));
-    let new = batch(describing(&["10.244.0.7:7443"]));
-    assert_eq!(
-        encoded_format(&encode_batch(&old)),
-        (0x08, 1),
-        "an older broker can read it"
-    );
-    assert_eq!(
-        encoded_format(&encode_batch(&new)),
-        (0x08, 2),
-        "an older broker rejects it"
-    );
-    assert_eq!(decode_batch(encode_batch(&new)).unwrap(), new);
-
-    let mut limited = new.commands[0].clone();
-    limit(&mut limited, FIRST);
-    assert_eq!(
-        limited, old.commands[0],
-        "data that the group cannot read yet is removed"
-    );
-    let mut whole = new.commands[0].clone();
-    limit(&mut whole, FORMAT);
-    assert_eq!(whole, new.commands[0]);
-
-    let in_stream = batch(PublishStream::open(
-        &Log::busy().state,
-        cluster("east"),
-        0,
-        describe("net"),
-    ));
-    assert_eq!(encoded_format(&encode_batch(&in_stream)), (0x08, 3));
-    assert_eq!(decode_batch(encode_batch(&in_stream)).unwrap(), in_stream);
-    let mut limited = in_stream.commands[0].clone();
-    limit(&mut limited, FIRST);
-    assert_eq!(limited, old.commands[0]);
-    // A command that is forwarded to an older leader must be known there.
-    let command = upsert("east", "shop/cart", 1);
-    let mut limited = PublishStream::new(&Log::busy().state, cluster("east"), 1, 9)
-        .next_write(&mut [proposal(command.clone())])
-        .remove(0);
-    limit(&mut limited, 2);
-    assert_eq!(limited, command);
-
-    let mut log = Log::busy();
-    assert_eq!(encoded_format(&encode_state(&log.state)), (0x08, 1));
-    log.done(new.commands[0].clone());
-    let encoded = encode_state(&log.state);
-    assert_eq!(encoded_format(&encoded), (0x08, 2));
-    assert_eq!(decode_state(encoded.into()).unwrap(), log.state);
-    log.done(PublishStream::open(
-        &log.state,
-        cluster("east"),
-        0,
-        describe("net"),
-    ));
-    let encoded = encode_state(&log.state);
-    assert_eq!(encoded_format(&encoded), (0x08, 3));
-    assert_eq!(decode_state(encoded.into()).unwrap(), log.state);
-}
-
-#[test]
-fn a_broker_that_has_not_reported_counts_as_reading_the_current_format() {
-    let mut readers = ReadableFormats::default();
-    assert_eq!(readers.common([2, 3].into_iter(), || FIRST), FIRST);
-    assert_eq!(readers.common([2, 3].into_iter(), || FORMAT), FORMAT);
-    readers.note(2, FORMAT + 1);
-    assert_eq!(
-        readers.common([2].into_iter(), || FIRST),
-        FORMAT,
-        "this build writes no newer format"
-    );
-    readers.note(3, 0);
-    assert_eq!(readers.common([2, 3].into_iter(), || FORMAT), FIRST);
-    assert_eq!(
-        readers.common(std::iter::empty(), || FIRST),
-        FORMAT,
-        "no other brokers"
-    );
-
-    let mut log = Log::busy();
-    assert_eq!(format_of_state(&log.state), FIRST);
-    log.done(PublishStream::open(
-        &log.state,
-        cluster("east"),
-        0,
-        describe("net"),
-    ));
-    assert_eq!(format_of_state(&log.state), 3);
-}
-
-#[test]
-fn an_http_fault_is_refused_while_a_broker_cannot_read_it() {
-    let fault = start(http_fault("east", "shop/cart"));
-    let batch = Batch {
-        unix_ms: NOW,
-        commands: vec![fault.clone()],
-    };
-    assert_eq!(encoded_format(&encode_batch(&batch)), (0x08, 4));
-    assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
-    let mut limited = fault.clone();
-    limit(&mut limited, 3);
-    assert_eq!(limited, fault, "it cannot be reduced");
-    let refused = refuse(&batch.commands, 3).unwrap();
-    assert!(
-        matches!(&refused[..], [CommandResult::Refused { class: Class::Precondition, message }] if message.contains("needs brokers of this release")),
-        "{refused:?}"
-    );
-    assert_eq!(refuse(&batch.commands, FORMAT), None);
-    let other = start(drill("north", "east", "shop/cart"));
-    assert_eq!(refuse(&[other], FIRST), None);
-
-    let mut log = Log::busy();
-    log.done(fault);
-    assert_eq!(format_of_state(&log.state), 4);
-    let id = log.state.drills.running.as_ref().unwrap().drill.id;
-    log.done(Command::StopDrill { id });
-    let encoded = encode_state(&log.state);
-    assert_eq!(encoded_format(&encoded), (0x08, 4), "it is still remembered");
-    assert_eq!(decode_state(encoded.into()).unwrap(), log.state);
 }
 
 proptest! {
@@ -342,17 +180,4 @@ proptest! {
         let _ = decode_batch(bytes.clone().into());
         let _ = decode_state(bytes.into());
     }
-}
-
-#[test]
-fn operators_are_not_recorded_while_a_broker_would_ignore_them() {
-    let add = [Command::AddOperator {
-        name: "kim".parse().unwrap(),
-    }];
-    let refused = refuse(&add, 4).unwrap();
-    assert!(
-        matches!(&refused[..], [CommandResult::Refused { class: Class::Precondition, message }] if message.contains("operators needs brokers")),
-        "{refused:?}"
-    );
-    assert_eq!(refuse(&add, FORMAT), None);
 }

@@ -152,7 +152,6 @@ fn a_declared_cluster_has_its_settings_from_its_join_on_and_after_an_eviction() 
         Setting::ConfineBy(shop(), Some("law".to_owned())),
     ];
     west.follow(&mut log, command(settings));
-    assert_eq!(format_of_state(&log.state), 12);
 
     let evict = || Command::Evict {
         cluster: cluster("south"),
@@ -185,7 +184,6 @@ fn one_refused_setting_changes_nothing() {
         log.refused(Command::Apply(many.chain([label("west", "eu")]).collect())),
         Refusal::TooManyServiceGrants
     );
-    assert!(refuse(&[command([label("west", "eu")])], 11).is_some());
 }
 
 #[test]

@@ -12,22 +12,21 @@ struct Stream {
     publishing: PublishStream,
     /// Number of commands written so far.
     written: usize,
+    /// Whether the stream sees the stored exports. Otherwise it writes unchanged exports too.
+    skips_unchanged: bool,
 }
 
 impl Stream {
-    /// Opens a stream. With `is_fenced`, the group refuses late writes of earlier streams.
-    fn open(is_fenced: bool) -> Self {
+    /// Opens a stream.
+    fn open() -> Self {
         let mut log = Log::busy();
-        let opening = if is_fenced {
-            PublishStream::open(&log.state, cluster("west"), 1, describe("west"))
-        } else {
-            open("west", 1)
-        };
+        let opening = PublishStream::open(&log.state, cluster("west"), 1, describe("west"));
         log.done(opening);
         Self {
-            publishing: PublishStream::new(&log.state, cluster("west"), 1, log.index),
+            publishing: PublishStream::new(cluster("west"), 1, log.index),
             log,
             written: 0,
+            skips_unchanged: true,
         }
     }
 
@@ -35,7 +34,7 @@ impl Stream {
     fn open_again(&mut self) {
         let opening = PublishStream::open(&self.log.state, cluster("west"), 1, describe("west"));
         self.log.done(opening);
-        self.publishing = PublishStream::new(&self.log.state, cluster("west"), 1, self.log.index);
+        self.publishing = PublishStream::new(cluster("west"), 1, self.log.index);
     }
 
     fn take(&mut self, request: Request) -> RequestEffect {
@@ -43,7 +42,10 @@ impl Stream {
             request: Some(request),
         };
         let state = &self.log.state;
-        let stored_export = |key: &ServiceKey| state.export(key, &cluster("west")).cloned();
+        let stored_export = |key: &ServiceKey| {
+            let stored = state.export(key, &cluster("west"));
+            stored.filter(|_| self.skips_unchanged).cloned()
+        };
         self.publishing.handle(request, stored_export).unwrap()
     }
 
@@ -90,7 +92,7 @@ fn full_state(exports: impl IntoIterator<Item = Request>) -> Vec<Request> {
 
 #[test]
 fn an_unchanged_full_state_needs_one_command() {
-    let mut stream = Stream::open(true);
+    let mut stream = Stream::open();
     let services = ["shop/a", "shop/b", "shop/c"];
     let all = || full_state(services.map(|key| upsert(key, 2)));
     assert_eq!(stream.write(&all()), 4);
@@ -110,16 +112,12 @@ fn an_unchanged_full_state_needs_one_command() {
     stream.open_again();
     // One command is needed to confirm that both exports are still stored.
     assert_eq!(stream.write(&[upsert("shop/a", 2), upsert("shop/c", 2)]), 1);
-    assert_eq!(
-        Stream::open(false).write(&[upsert("shop/cart", 1), upsert("shop/a", 1)]),
-        2
-    );
 }
 
 /// If a write was repeated, a copy of it may still be applied later.
 #[test]
 fn an_export_in_the_last_write_does_not_count_as_unchanged() {
-    let mut stream = Stream::open(true);
+    let mut stream = Stream::open();
     let changed = stream.take(upsert("shop/cart", 2));
     assert_eq!(stream.publishing.next_write(&mut [changed]).len(), 1);
     let alive = stream.take(Request::RenewLease(v1::PublishRenewLease {
@@ -136,7 +134,7 @@ fn an_export_in_the_last_write_does_not_count_as_unchanged() {
 
 #[test]
 fn a_full_state_is_limited_but_can_always_name_stored_exports() {
-    let mut stream = Stream::open(true);
+    let mut stream = Stream::open();
     stream.take(Request::Init(v1::PublishInit {}));
     let name = |number: usize| format!("shop/s{number}");
     let mut has_room = |number| match stream.take(upsert(&name(number), 1)) {
@@ -202,8 +200,8 @@ proptest! {
     fn skipping_unchanged_exports_gives_the_same_state(
         mut writes in prop::collection::vec(prop::collection::vec(any_request(), 1..8), 1..8)
     ) {
-        let mut fast = Stream::open(true);
-        let mut plain = Stream::open(false);
+        let mut fast = Stream::open();
+        let mut plain = Stream { skips_unchanged: false, ..Stream::open() };
         let mut has_begun = false;
         for requests in &mut writes {
             // An `init_done` without an `init` is a protocol error.

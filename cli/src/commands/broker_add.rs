@@ -108,7 +108,6 @@ pub(crate) async fn add(connector: &BrokerConnector, request: &Request) -> Resul
     let group = client.group_status(v1::GroupStatusRequest {}).await;
     let profile = match group.map_err(|status| status_error(&status))?.into_inner().health {
         Some(health) if health.profile == Profile::Wan.as_str() => Profile::Wan,
-        // Brokers before 0.4 do not tell their profile.
         _ => Profile::Lan,
     };
 

@@ -9,11 +9,10 @@ use tombolo_trust::Subject;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_wire::v1;
 use tombolo_wire::v1::rotate_root_request::Step;
-use tonic::Code;
 
 pub(crate) use self::chain::Chain;
 use crate::args::{Ca, GlobalOptions};
-use crate::operator::external::external_trust;
+use crate::operator::external::{external_trust, reply};
 use crate::operator::known_brokers::address_of;
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{Tone, eprint_line, paint, print};
@@ -24,7 +23,7 @@ struct Rotation {
     /// `steady`, `staged` or `switched`.
     stage: String,
     trust_revision: u64,
-    /// The value of `join.root` for new members. Empty with brokers before 0.7.
+    /// The value of `join.root` for new members.
     root: String,
     /// Members that have not finished this stage, with the reason.
     lagging: Vec<String>,
@@ -113,21 +112,13 @@ pub(crate) async fn run(target: &GlobalOptions, command: Ca) -> Result<()> {
     Ok(())
 }
 
-/// Those with access. Brokers before release 0.3 list none.
+/// The names of the other operators that have access.
 async fn other_operators(connector: &BrokerConnector) -> Result<Vec<String>> {
     let own = IdentityDir::new(&connector.identity).load()?;
     let is_own = |name: &str| matches!(own.id().subject(), Subject::Operator(own) if own.to_string() == name);
 
-    let operators = match connector
-        .connect()
-        .await?
-        .list_operators(v1::ListOperatorsRequest {})
-        .await
-    {
-        Ok(reply) => reply.into_inner().operators,
-        Err(status) if status.code() == Code::Unimplemented => Vec::new(),
-        Err(status) => return Err(status_error(&status)),
-    };
+    let mut client = connector.connect().await?;
+    let operators = reply(client.list_operators(v1::ListOperatorsRequest {}).await)?.operators;
     let others = operators
         .into_iter()
         .filter(|one| !one.revoked && !is_own(&one.name));

@@ -153,7 +153,7 @@ struct DrainTarget {
     accepted_percent: u8,
     /// Its last drain or undrain.
     last: Option<Drain>,
-    /// Members whose agent is too old to follow drains.
+    /// Members whose agent is older than 0.7.
     outdated: Vec<String>,
     view: View,
     /// None unless `--context` names the cluster.
@@ -185,7 +185,9 @@ impl DrainTarget {
         }
         let member = view.member(&cluster)?;
         let connector = status::all_brokers(target, &groups)?;
-        let outdated = groups.into_iter().flat_map(|group| group.outdated_members);
+        let outdated = groups
+            .into_iter()
+            .flat_map(|group| group.members_without_priorities);
         let read = match clusters {
             Some(clusters) => applications::of_member(&view, clusters, &cluster, None).await,
             None => None,

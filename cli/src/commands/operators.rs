@@ -52,7 +52,7 @@ pub(crate) async fn run(target: &GlobalOptions, command: Operator) -> Result<()>
             client
                 .revoke_operator(request)
                 .await
-                .map_err(|status| failure(&status))?;
+                .map_err(|status| status_error(&status))?;
             print_line(&format!("revoked the operator {name}"))
         }
     }
@@ -75,20 +75,23 @@ async fn create(client: &mut OperatorClient<Channel>, name: &str, out: &Path) ->
     let reply = client
         .create_operator(request)
         .await
-        .map_err(|status| failure(&status))?;
+        .map_err(|status| status_error(&status))?;
     let (leaf, roots) = certificate_and_roots(reply.into_inner())?;
     let folder = IdentityDir::new(out);
     folder.save_roots(&roots)?;
     folder.save(&[leaf], &key)?;
 
     let group = client.group_status(v1::GroupStatusRequest {}).await;
-    remember(out, group.map_err(|status| failure(&status))?.get_ref());
+    remember(out, group.map_err(|status| status_error(&status))?.get_ref());
     Ok(())
 }
 
 async fn list(client: &mut OperatorClient<Channel>) -> Result<Vec<OperatorItem>> {
     let reply = client.list_operators(v1::ListOperatorsRequest {}).await;
-    let operators = reply.map_err(|status| failure(&status))?.into_inner().operators;
+    let operators = reply
+        .map_err(|status| status_error(&status))?
+        .into_inner()
+        .operators;
     let item = |v1::OperatorInfo {
                     name,
                     read_only,
@@ -111,11 +114,4 @@ fn as_table(items: &[OperatorItem]) -> String {
         [item.name.clone(), access.to_owned()]
     });
     table(["NAME", "ACCESS"], rows)
-}
-
-fn failure(status: &Status) -> anyhow::Error {
-    match status.code() {
-        Code::Unimplemented => anyhow!("the broker is too old for this command; upgrade the brokers"),
-        _ => status_error(status),
-    }
 }

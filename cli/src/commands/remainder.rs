@@ -148,7 +148,7 @@ impl Remainder {
             Some(failure) => lines.push(format!("  the callers are unknown: {failure}")),
             None if self.unheard.is_empty() => {}
             None => lines.push(format!(
-                "  no report of {} yet: its agent is late, away or older than 0.4, so its callers may not follow the drain",
+                "  no report of {} yet: its agent is late or away, so its callers may not follow the drain",
                 shortened_list(&self.unheard, NAMED_MAX)
             )),
         }
@@ -160,7 +160,7 @@ impl Remainder {
         (!self.with_kube_proxy.is_empty()).then(|| {
             format!(
                 "Tombolo cannot see or close: connections in {} that only kube-proxy has routed, to a pod of the same network; \
-                 calls to cluster.local that no sidecar moves; calls of sidecars before 0.4, and of those that have lost `mesh` (`tombolo check --context` names them)",
+                 calls to cluster.local that no sidecar moves; calls of sidecars that have lost `mesh` (`tombolo check --context` names them)",
                 shortened_list(&self.with_kube_proxy, NAMED_MAX)
             )
         })

@@ -2,10 +2,10 @@
 
 mod advertised;
 mod brokers;
-mod compat;
 mod drains;
 mod external;
 pub(super) mod findings;
+mod outdated;
 mod pods;
 pub(super) mod services;
 mod text;
@@ -259,7 +259,7 @@ async fn last_drains(target: &GlobalOptions, groups: &[v1::GroupStatusReply], vi
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// There are none without a quorum, which another finding reports. Brokers before 0.7 keep no records.
+/// There are none without a quorum, which another finding reports.
 async fn failed_drills(target: &GlobalOptions, groups: &[v1::GroupStatusReply], view: &View) -> Vec<Finding> {
     if groups.is_empty() || !view.source.fresh {
         return Vec::new();
@@ -516,7 +516,6 @@ mod tests {
             unix_ms: 0,
             removed: Vec::new(),
             problems: Vec::new(),
-            outdated_members: Vec::new(),
             stores_priorities: true,
             members_without_priorities: Vec::new(),
             health: None,
@@ -628,29 +627,19 @@ mod tests {
     }
 
     #[test]
-    fn earlier_releases_are_named_once_an_export_has_a_priority() {
-        let named = |view: &View, replies: &[v1::GroupStatusReply]| -> Vec<String> {
-            let findings = Status::of(view, replies, None, None).findings.into_iter();
-            let ignoring = findings.filter(|finding| finding.message.contains("ignores tombolo.io/priority"));
-            ignoring.map(|finding| finding.about).collect()
-        };
-        let mut view = view();
+    fn brokers_and_members_that_are_too_old_are_problems() {
         let mut replies = [reply(1, 1), reply(2, 1)];
         replies[0].members_without_priorities = vec!["east".into()];
+        replies[1].members_without_priorities = vec!["east".into()];
         replies[1].stores_priorities = false;
-        assert_eq!(named(&view, &replies), [""; 0]);
 
-        let dropped =
-            tombolo_discovery::reconcile::dropped_priorities_warning(&["shop/web".parse().expect("a key")]);
-        replies[1].problems.push(v1::MemberProblems {
-            cluster: "west".into(),
-            problems: vec![(&dropped).into()],
-        });
-        assert_eq!(named(&view, &replies), ["broker 2", "east"]);
-
-        let record = view.records.exports.values_mut().next().expect("an export");
-        record.export.priority = "1".parse().expect("a priority");
-        assert_eq!(named(&view, &replies[..1]), ["east"]);
+        let findings = Status::of(&view(), &replies, None, None).findings;
+        let named: Vec<_> = findings
+            .iter()
+            .filter(|finding| finding.is_problem() && finding.message.contains("older than 0.7"))
+            .map(|finding| finding.about.as_str())
+            .collect();
+        assert_eq!(named, ["broker 2", "east"]);
     }
 
     #[test]

@@ -4,37 +4,27 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use tombolo_trust::CertificateDer;
 use tombolo_wire::v1;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use super::{BrokerConnector, status_error};
 
 /// Largest file with certificates. With comments, the largest chain has a tenth of it.
 const FILE_MAX_BYTES: u64 = 1 << 20;
 
-/// The brokers' view. It is empty if they are too old to have one.
+/// The brokers' view.
 pub(crate) async fn external_trust(connector: &BrokerConnector) -> Result<v1::ExternalTrustReply> {
-    match connector
-        .connect()
-        .await?
-        .external_trust(v1::ExternalTrustRequest {})
-        .await
-    {
-        Err(status) if status.code() == Code::Unimplemented => Ok(v1::ExternalTrustReply::default()),
-        answer => reply(answer),
-    }
+    let mut client = connector.connect().await?;
+    reply(client.external_trust(v1::ExternalTrustRequest {}).await)
 }
 
-/// The reply to a call that brokers of earlier releases do not know.
+/// The message of a broker's answer, or its error.
 pub(crate) fn reply<T>(answer: Result<Response<T>, Status>) -> Result<T> {
     answer
         .map(Response::into_inner)
-        .map_err(|status| match status.code() {
-            Code::Unimplemented => anyhow!("the broker is too old for this command; upgrade all brokers"),
-            _ => status_error(&status),
-        })
+        .map_err(|status| status_error(&status))
 }
 
 /// The certificates of a message.

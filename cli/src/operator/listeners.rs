@@ -31,7 +31,7 @@ pub(crate) type RefusingPorts = BTreeMap<(ServiceKey, u16), String>;
 pub(crate) struct Ports {
     pub(crate) failed: Vec<FailedListener>,
     pub(crate) refusing: RefusingPorts,
-    /// Only a gateway of release 0.4 or later tells it.
+    /// Only a gateway tells it.
     pub(crate) transport: Transport,
 }
 

@@ -20,7 +20,6 @@ pub(crate) struct CurrentSettings {
     pub(crate) members: Vec<String>,
 }
 
-/// Brokers before 0.7 answer with [`tonic::Code::Unimplemented`].
 pub(crate) async fn current_settings(
     client: &mut OperatorClient<Channel>,
 ) -> Result<CurrentSettings, Status> {

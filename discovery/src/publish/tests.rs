@@ -344,25 +344,3 @@ fn number_of_unacknowledged_changes_is_limited() {
     publisher.accepted(1, 1);
     assert_eq!(messages(&mut publisher).len(), 1);
 }
-
-#[test]
-fn an_export_is_sent_again_on_request() {
-    let mut publisher = Publisher::default();
-    set_wanted(&mut publisher, &[("a", "1"), ("b", "1")]);
-    publisher.open();
-    publisher.granted(Grant {
-        epoch: 1,
-        lease_term_ms: 1_000,
-        incarnation: 1,
-    });
-    assert_eq!(messages(&mut publisher).len(), 4);
-
-    publisher.resend(&key("b"));
-    publisher.resend(&key("unknown"));
-
-    let Some(Request::Upsert(upsert)) = publisher.next_message().unwrap().request else {
-        panic!("an export is sent");
-    };
-    assert_eq!(upsert.export.unwrap().key, Some((&key("b")).into()));
-    assert_eq!(messages(&mut publisher), [""; 0]);
-}

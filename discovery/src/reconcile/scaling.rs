@@ -96,15 +96,12 @@ impl Reconciler {
         ScaledService {
             request,
             own: self.with_admitted_priority(own),
-            lacks_capacity: self
-                .admitted(&own.key)
-                .is_some_and(|record| record.export.capacity.is_none()),
             importers: importers.collect(),
             others,
         }
     }
 
-    /// All clusters must divide a cover alike, also while older brokers drop the priorities.
+    /// All clusters must divide a cover alike, so a new priority counts only when the brokers have it.
     fn with_admitted_priority(&self, own: &Arc<Export>) -> Arc<Export> {
         match self.admitted(&own.key).map(|record| record.export.priority) {
             Some(priority) if priority != own.priority => Arc::new(Export {

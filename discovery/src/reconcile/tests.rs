@@ -315,7 +315,7 @@ fn confirmation_without_changes_makes_a_snapshot_only_periodically() {
 #[test]
 fn cluster_has_no_publisher_if_the_lease_is_gone() {
     let mut reconciler = reconciler_with(cached_state(), 1);
-    let mut after = |lease: v1::Lease, has_published, revision, fresh| {
+    let mut after = |lease: v1::Lease, revision, fresh| {
         let view = v1::ClusterView {
             id: "here".to_owned(),
             locality: Some(v1::Locality::default()),
@@ -325,7 +325,6 @@ fn cluster_has_no_publisher_if_the_lease_is_gone() {
         };
         let member = v1::entry::Entry::Member(v1::Member {
             view: Some(view),
-            has_published,
             ..Default::default()
         });
         let update = v1::WatchEvent {
@@ -338,19 +337,12 @@ fn cluster_has_no_publisher_if_the_lease_is_gone() {
         }
         reconciler.has_no_publisher()
     };
-    assert!(!after(v1::Lease::Alive, false, 11, true));
+    assert!(!after(v1::Lease::Alive, 11, true));
+    assert!(!after(v1::Lease::Lost, 12, false), "the state may be outdated");
+    assert!(after(v1::Lease::Lost, 13, true));
+    assert!(!after(v1::Lease::Alive, 15, true));
     assert!(
-        !after(v1::Lease::Lost, false, 12, false),
-        "the state may be outdated"
-    );
-    assert!(after(v1::Lease::Lost, false, 13, true));
-    assert!(
-        after(v1::Lease::Lost, true, 14, true),
-        "a copy has published, and was switched off"
-    );
-    assert!(!after(v1::Lease::Alive, true, 15, true));
-    assert!(
-        after(v1::Lease::Unknown, false, 16, true),
+        after(v1::Lease::Unknown, 16, true),
         "leases are unknown after a restore from a backup"
     );
 }
@@ -562,7 +554,7 @@ fn a_priority_counts_only_once_the_brokers_have_stored_it() {
     let mut first = reconciler_with(cached_state(), 1);
     set_manifests(&mut first, &annotated);
 
-    for (stored, dropped) in [("0", vec![key.clone()]), ("1", Vec::new())] {
+    for stored in ["0", "1"] {
         let priority = stored.parse().unwrap();
         let record = ExportRecord {
             export: Export {
@@ -581,13 +573,11 @@ fn a_priority_counts_only_once_the_brokers_have_stored_it() {
         };
         let mut reconciler = reconciler_with(restored, 1);
         set_manifests(&mut reconciler, &annotated);
-        assert_eq!(reconciler.dropped_priorities(), [], "the state may be outdated");
 
         reconciler
             .handle_watch_event(progress(10, 6, true), drop)
             .unwrap();
 
-        assert_eq!(reconciler.dropped_priorities(), dropped);
         assert_eq!(reconciler.scaled_services()[&key].own.priority, priority);
         let snapshot = reconciler.step(7).unwrap().snapshot;
         assert_eq!(snapshot.imports[&key].clusters["here"].priority, priority);

@@ -32,12 +32,12 @@ use super::local_server::Question;
 use super::metrics::{Metrics, gauge};
 use super::sync::{FromBroker, RemovedBrokers, TrustAck};
 use crate::cache::CacheContents;
-use crate::description::{Description, ResendTimer};
+use crate::description::Description;
 use crate::drill_start::DrillStartTracker;
 use crate::manifest::{Change, ManifestError, Manifests};
 use crate::platform::{ClusterProblem, PlatformEvent, View};
 use crate::publish::Publisher;
-use crate::reconcile::{Reconciler, dropped_priorities_warning};
+use crate::reconcile::Reconciler;
 use crate::watched::{BatchStatus, Changes, ClustersetState};
 
 /// Cache of the clusterset's state, in the cluster's data directory.
@@ -97,7 +97,6 @@ pub struct Agent {
     /// The IP addresses of `gateway.advertise`.
     pub(super) advertised: watch::Receiver<Vec<SocketAddr>>,
     pub(super) lost_restrictions: watch::Sender<Vec<ClusterProblem>>,
-    pub(super) dropped_priorities: watch::Sender<Vec<ClusterProblem>>,
     pub(super) before_restore: mpsc::Receiver<ClustersetState>,
     pub(super) trust_ack: Arc<watch::Sender<TrustAck>>,
     pub(super) incarnation: watch::Sender<u64>,
@@ -119,8 +118,6 @@ struct LoopState {
     /// The next batch is the first one of its watch stream.
     watch_begins: bool,
     drill_start: DrillStartTracker,
-    description_timer: ResendTimer,
-    priorities_timer: ResendTimer,
     /// The broker's time of the first change that is not served yet.
     sent_unix_ms: Option<u64>,
     trust_changed: bool,
@@ -161,8 +158,6 @@ impl Agent {
             broker: None,
             watch_begins: false,
             drill_start: DrillStartTracker::default(),
-            description_timer: ResendTimer::default(),
-            priorities_timer: ResendTimer::default(),
             sent_unix_ms: None,
             // The cached trust bundle may be newer than the identity's.
             trust_changed: self.reconciler.has_clusterset_state(),
@@ -323,33 +318,6 @@ impl Agent {
         });
     }
 
-    /// Sends the description again if the brokers have had a different one for a while.
-    fn resend_description(&self, timer: &mut ResendTimer) {
-        let members = &self.reconciler.watch().current().members;
-        let known = members.get(&self.site.cluster);
-        let is_known = known.is_none_or(|known| self.reconciler.description().matches(known));
-        if timer.is_due(is_known, self.seams.clock.now().into_std()) {
-            // The publish stream notices this; without one, there is nothing to send.
-            self.description.send_modify(|_| {});
-        }
-    }
-
-    /// Sends exports again and warns, if the brokers have lacked their priorities for a while.
-    fn resend_priorities(&self, timer: &mut ResendTimer) {
-        let dropped = self.reconciler.dropped_priorities();
-        if dropped.is_empty() {
-            self.dropped_priorities
-                .send_if_modified(|warnings| warnings.pop().is_some());
-        }
-
-        if timer.is_due(dropped.is_empty(), self.seams.clock.now().into_std()) {
-            self.dropped_priorities
-                .send_replace(vec![dropped_priorities_warning(&dropped)]);
-            dropped.iter().for_each(|key| self.publisher.lock().resend(key));
-            self.export_changes.send_modify(|changes| *changes += 1);
-        }
-    }
-
     fn update_links(&mut self, table: &LinkTable) {
         let states = table
             .iter()
@@ -429,8 +397,6 @@ impl Agent {
         if changes.all || changes.members {
             self.send_description();
         }
-        self.resend_description(&mut state.description_timer);
-        self.resend_priorities(&mut state.priorities_timer);
         if changes.all || changes.members || !changes.services.is_empty() {
             state.sent_unix_ms.get_or_insert(unix_ms);
         }

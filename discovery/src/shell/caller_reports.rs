@@ -13,8 +13,8 @@ use tombolo_daemon::seam::Seams;
 use tombolo_wire::local::RunningDrill;
 use tombolo_wire::v1;
 use tombolo_wire::v1::drain_reports_client::DrainReportsClient;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::caller_news::{CallerNews, Drained, Subjects};
 
@@ -142,9 +142,6 @@ async fn send(channel: Channel, report: v1::CallerReport) -> Result<(), Status> 
         DrainReportsClient::new(channel).report_callers(report),
     )
     .await;
-    match sent.map_err(|_| Status::deadline_exceeded("no answer"))? {
-        // Commands say that the brokers are too old.
-        Err(status) if status.code() != Code::Unimplemented => Err(status),
-        Ok(_) | Err(_) => Ok(()),
-    }
+    sent.map_err(|_| Status::deadline_exceeded("no answer"))?
+        .map(drop)
 }

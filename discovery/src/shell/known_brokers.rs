@@ -100,7 +100,7 @@ pub async fn report_waiting_copy(
     Ok(())
 }
 
-/// Sends one report. Brokers before release 0.4 do not know the call.
+/// Sends one report.
 pub(super) async fn report_copy(mut client: SyncClient<Channel>, kind: Kind) {
     let report = v1::CopyReport { kind: kind.into() };
 

@@ -323,11 +323,7 @@ mod tests {
         let figures = "west got 96% of the recent calls. 100% have succeeded there, and 25% in east";
 
         assert_eq!(warnings_after(Some(recent(96))), [format!("{start}. {figures}")]);
-        assert_eq!(
-            warnings_after(None),
-            [start],
-            "callers of earlier releases send no figures"
-        );
+        assert_eq!(warnings_after(None), [start], "the report has no figures");
     }
 
     #[test]
@@ -339,11 +335,7 @@ mod tests {
             cause: Cause::OpenConnections,
         };
         let sent = moves_report([(&kept, &MovedCalls { new: 1, recent: None })].into_iter());
-        assert_eq!(
-            sent.moves,
-            [],
-            "agents of earlier releases would take it for a failover"
-        );
+        assert_eq!(sent.moves, [], "it is no failover");
 
         let reports = MoveReports::default();
         reports.add(reported_moves(&sent).unwrap());
@@ -380,11 +372,7 @@ mod tests {
                 recent: Some(recent(60)),
             };
             let sent = moves_report([(&refusal, &calls)].into_iter());
-            assert_eq!(
-                sent.moves,
-                [],
-                "agents of earlier releases would take it for a failover"
-            );
+            assert_eq!(sent.moves, [], "it is no failover");
 
             let reports = MoveReports::default();
             reports.add(reported_moves(&sent).unwrap());
@@ -448,11 +436,7 @@ mod tests {
             ]
             .into_iter(),
         );
-        assert_eq!(
-            sent.moves.len(),
-            1,
-            "earlier agents would take the others for a failover"
-        );
+        assert_eq!(sent.moves.len(), 1, "the others are no failover");
 
         let reports = MoveReports::default();
         reports.add(reported_moves(&sent).unwrap());

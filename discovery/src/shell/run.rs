@@ -307,7 +307,6 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     tasks.essential("unresolved-names", until_drain(shutdown.clone(), reporting));
 
     let (lost_restrictions, restore_problems) = watch::channel(Vec::new());
-    let (dropped_priorities, priority_problems) = watch::channel(Vec::new());
     let (moves_sender, moves) = watch::channel(Default::default());
     let (move_problems_sender, move_problems) = watch::channel(Vec::new());
     let publishing = move_reports.run(moves_sender, move_problems_sender);
@@ -321,7 +320,6 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
             store_problems,
             restore_problems,
             name_problems,
-            priority_problems,
         ],
     );
     let collecting = collect_problems(sources, all_problems);
@@ -348,7 +346,6 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         removed_brokers: removed_sender,
         advertised,
         lost_restrictions,
-        dropped_priorities,
         before_restore,
         trust_ack: trust_sender,
         incarnation: incarnation_sender,

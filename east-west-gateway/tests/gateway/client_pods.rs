@@ -56,7 +56,6 @@ impl Clusters {
         });
         let policy = Arc::new(PolicyObject {
             created_ms: 0,
-            typed_document: None,
             document: document.to_string(),
         });
         for site in &self.sites {

@@ -269,7 +269,6 @@ async fn a_new_access_rule_stops_the_calls_of_an_open_connection() {
     });
     let policy = PolicyObject {
         created_ms: 0,
-        typed_document: None,
         document: document.to_string(),
     };
     clusters.sites[0].change(|snapshot| {

@@ -1,5 +1,5 @@
 //! Words in the broker's error messages by which callers recognise an error, if several errors have the same status code. Never
-//! change them, because older callers look for them.
+//! change them, because the callers of the last release look for them.
 
 /// A newer publisher has replaced this one. The caller must not reopen the publish stream.
 pub const SUPERSEDED: &str = "superseded";

@@ -1,4 +1,4 @@
-//! Protocol versions. Every stream and RPC has one. Processes whose releases are at most six minor versions apart work together.
+//! Protocol versions. Every stream and RPC has one. Processes of two successive releases work together.
 
 /// The newest version that this program supports.
 pub const PROTOCOL_VERSION: u32 = 1;

@@ -8,7 +8,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tombolo_test_support::{Finished, MeasuredShare, eventually, throughout, time_limit, within};
+use tombolo_test_support::{
+    Finished, HANG_LIMIT, MeasuredShare, eventually, http_get, throughout, time_limit, within,
+};
 
 use self::stage::{Call, IN_AKS, Stage, Stoppable, ask, call, export};
 use crate::brokers::leader;
@@ -280,36 +282,49 @@ fn open_connections_end_after_a_failback_or_a_withdrawn_grant_and_not_before() {
     );
 }
 
-mod earlier {
-    use super::*;
-
-    #[test]
-    #[ignore = "needs an earlier release; `make earlier` runs it"]
-    fn a_drain_names_members_that_are_too_old_and_leaves_them_working() {
-        let stage = Stage::start("{}");
-        let addresses = [AKS, GKE].map(|cluster| stage.addresses(cluster));
-        let _earlier = stage.run_earlier_release(GKE);
-        within(3 * LIMIT, "the brokers know the earlier agent", || {
-            let preview = stage
-                .clusterset
-                .tombolo(&["drain", AKS, "--dry-run", "-o", "json"]);
-            let is_named = preview.code == 0 && preview.json()["outdated_members"] == json!([GKE]);
-            is_named.then_some(()).ok_or(preview)
-        });
-        for address in addresses[1] {
-            within(3 * LIMIT, "GKE reaches basket", || {
-                tombolo_test_support::http_get(address)
-            });
-        }
-
-        let callers = addresses.map(|addresses| addresses.map(call));
-        let outcome: Value = drain(&stage, "3s").json();
-        assert_eq!(outcome["result"], "completed", "{outcome}");
-        assert_eq!(outcome["outdated_members"], json!([GKE]));
-        stage.await_answers(AKS, Some(EKS));
-        callers
-            .into_iter()
-            .flatten()
-            .for_each(|caller| assert_no_failure(&caller.stop()));
+#[test]
+#[ignore = "needs the last release; `make earlier` runs it"]
+fn a_member_of_the_last_release_follows_a_drain() {
+    let stage = Stage::start("{}");
+    let addresses = stage.addresses(AKS);
+    let _last_release = stage.run_last_release(AKS);
+    for address in addresses {
+        within(3 * LIMIT, "AKS reaches basket", || http_get(address));
     }
+    within(3 * LIMIT, "the brokers know the agent", || {
+        let clusters = stage.clusterset.json(&["get", "clusters"]);
+        let is_alive = clusters["items"][0]["lease"] == "alive";
+        is_alive.then_some(()).ok_or(clusters)
+    });
+
+    let callers = addresses.map(call);
+    let outcome: Value = drain(&stage, "3s").json();
+
+    assert_eq!(outcome["result"], "completed", "{outcome}");
+    assert_eq!(outcome["outdated_members"], json!([]));
+    stage.await_answers(AKS, Some(EKS));
+    for caller in callers {
+        assert_no_failure(&caller.stop());
+    }
+}
+
+/// The restarted brokers have never heard the third one, so they cannot know which formats it reads.
+#[test]
+fn a_new_leader_begins_a_drain_while_a_broker_is_down() {
+    let stage = Stage::start_with("{}", &["--brokers=3"]);
+    stage.clusterset.kill("broker-3", None, Duration::from_mins(5));
+    for broker in ["broker-1", "broker-2"] {
+        stage.clusterset.kill(broker, None, Duration::ZERO);
+    }
+
+    within(HANG_LIMIT, "the two brokers accept writes", || {
+        let token = stage.clusterset.tombolo(&["token", "create", "--cluster", "new"]);
+        (token.code == 0).then_some(()).ok_or(token)
+    });
+    let options = ["--force", "--steps=0", "--step-duration=1s"];
+    let drained = stage
+        .clusterset
+        .tombolo(&[&["drain", AKS], &options[..]].concat());
+
+    assert_eq!(stage.accepted_percent(), Some(0), "{drained:?}");
 }

@@ -186,26 +186,10 @@ fn the_death_of_the_leader_leaves_the_old_or_the_new_settings() {
     }
 }
 
+/// GKE calls a service in a loop, while EKS begins to export it. Only AKS has a grant.
 #[test]
 fn a_later_exporter_never_serves_a_cluster_without_a_grant() {
-    check_later_exporter(&Stage::start("{}"));
-}
-
-#[test]
-#[ignore = "needs an earlier release; `make earlier-grants` runs it"]
-fn a_later_exporter_never_serves_a_caller_of_an_earlier_release() {
     let stage = Stage::start("{}");
-    let addresses = stage.addresses(GKE);
-    let _earlier = stage.run_earlier_release(GKE);
-    for address in addresses {
-        within(HANG_LIMIT, "GKE reaches the service", || http_get(address));
-    }
-
-    check_later_exporter(&stage);
-}
-
-/// GKE calls a service in a loop, while EKS begins to export it. Only AKS has a grant.
-fn check_later_exporter(stage: &Stage) {
     for cluster in [AKS, EKS] {
         let manifest = format!("{cluster}/manifests/basket.yaml");
         fs::remove_file(stage.clusterset.clusters().join(manifest)).expect("deleted");

@@ -6,7 +6,8 @@
 //! fetched the keys of an issuer for that service. The third has a second operator, a weight, and a chain from a CA. The
 //! fourth has had a drill of the kind `service-down`, and a drain that closed connections. The fifth has ingress gateways, a drain that
 //! judged moved calls, and addresses for the names of pods. The sixth has a drain by the rules for public calls, and an outage of
-//! `shop/checkout` in a cluster that had eight pods.
+//! `shop/checkout` in a cluster that had eight pods. The seventh has a Raft snapshot with settings, a priority and the record of a drill.
+//! Its log then has a weight and a drain, and one of its agents has the disguised policy of `private.yaml`.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -25,6 +26,7 @@ const RELEASE_WITH_EDGE: (&str, u64) = ("f6a05472", 1_798_583_897);
 const RELEASE_WITH_CLOSING_DRAINS: (&str, u64) = ("0db1b19a", 1_798_789_118);
 const RELEASE_WITH_POD_NAMES: (&str, u64) = ("ac700b3a", 1_798_920_887);
 const RELEASE_WITH_OUTAGES: (&str, u64) = ("6a2995ec", 1_799_101_309);
+const RELEASE_WITH_SETTINGS: (&str, u64) = ("2127aaa3", TIME);
 
 /// The addresses of the imports in `aks-westeurope` when the data was stored.
 const ADDRESSES: [(&str, &str); 3] = [
@@ -98,6 +100,7 @@ fn a_drain_of_an_earlier_release_stays_and_can_be_ended() {
         (RELEASE_WITH_CLOSING_DRAINS, AKS, 0),
         (RELEASE_WITH_POD_NAMES, GKE, 2),
         (RELEASE_WITH_OUTAGES, GKE, 2),
+        (RELEASE_WITH_SETTINGS, GKE, 2),
     ] {
         let mut clusterset = Clusterset::stored_by(release, time);
         clusterset.up();
@@ -147,6 +150,60 @@ fn an_outage_that_an_earlier_release_has_seen_ends_with_a_gradual_failback() {
 
 #[test]
 #[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
+fn a_raft_snapshot_of_an_earlier_release_opens_with_the_log_after_it() {
+    let (release, time) = RELEASE_WITH_SETTINGS;
+    let mut clusterset = Clusterset::stored_by(release, time);
+    for broker in 1..=3 {
+        let folder = format!("brokers/{broker}/data/snapshots");
+        let snapshots = fs::read_dir(clusterset.data_dir().join(folder)).expect("a folder");
+        assert_eq!(snapshots.count(), 1);
+    }
+    clusterset.up();
+
+    let settings = clusterset.json(&["get", "settings"]);
+    assert_eq!(settings["clusters"][EKS]["weight"], 250);
+    assert_eq!(settings["clusters"]["north"]["labels"], json!({ "area": "eu" }));
+    assert!(
+        settings["clusters"]["north"]["joinHash"].is_string(),
+        "{settings}"
+    );
+    assert_eq!(settings["services"]["shop/invoices"]["importers"], json!([AKS]));
+
+    let drills = clusterset.json(&["drill", "history"]);
+    assert_eq!(drills["items"][0]["verdict"], "passed", "{drills}");
+
+    assert_eq!(settings["clusters"][GKE]["weight"], 300, "only the log has it");
+}
+
+#[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
+fn a_policy_that_an_earlier_release_has_remembered_still_applies() {
+    let (release, time) = RELEASE_WITH_SETTINGS;
+    let mut clusterset = Clusterset::stored_by(release, time);
+
+    // An agent uses `policies.json` only for a file that it cannot read.
+    let manifest = clusterset.clusters().join(EKS).join("manifests/private.yaml");
+    fs::write(manifest, "kind: [").expect("written");
+    clusterset.up();
+
+    let invoices = listener(&clusterset, AKS, "invoices");
+    wait_for(200, invoices, "/", &[]);
+    wait_for(403, invoices, "/private", &[]);
+}
+
+#[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
+fn a_backup_of_an_earlier_release_has_its_priorities() {
+    let (release, time) = RELEASE_WITH_SETTINGS;
+    let exports = ask_restored_broker(&Clusterset::stored_by(release, time), &["get", "exports"]);
+
+    let mut exports = exports["items"].as_array().expect("a list").iter();
+    let standby = exports.find(|export| export["service"] == "shop/checkout" && export["cluster"] == GKE);
+    assert_eq!(standby.expect("an export")["priority"], 1);
+}
+
+#[test]
+#[ignore = "needs libfaketime and a network namespace; `make e2e` runs it"]
 fn a_backup_of_an_earlier_release_can_be_restored() {
     for (release, time) in [
         RELEASE,
@@ -155,6 +212,7 @@ fn a_backup_of_an_earlier_release_can_be_restored() {
         RELEASE_WITH_CLOSING_DRAINS,
         RELEASE_WITH_POD_NAMES,
         RELEASE_WITH_OUTAGES,
+        RELEASE_WITH_SETTINGS,
     ] {
         restore(&Clusterset::stored_by(release, time));
     }

@@ -358,7 +358,7 @@ impl Broker {
                                 epoch,
                                 lease_term_ms,
                                 incarnation,
-                                has_renew_lease: false,
+                                has_renew_lease: true,
                             })
                         });
                         let cluster = session.cluster.clone();

@@ -158,7 +158,7 @@ impl Stream {
                         (CommandResult::Done(Reply::Granted { epoch }), _) => {
                             self.granted = Some((epoch, index));
                             self.publishing.get_or_insert_with(|| {
-                                PublishStream::new(state, self.cluster.clone(), epoch, index)
+                                PublishStream::new(self.cluster.clone(), epoch, index)
                             });
                         }
                         (CommandResult::Done(_), Some(sequence)) => replies.push(accepted(sequence)),

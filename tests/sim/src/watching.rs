@@ -18,8 +18,6 @@ pub struct Watcher {
     pub at: (u64, u64),
     /// Whether the stream is new.
     pub is_new: bool,
-    /// Whether both sides know changes of single endpoints.
-    pub takes_changes: bool,
     /// Log index of the agent's join.
     pub joined: u64,
 }
@@ -50,7 +48,7 @@ pub fn next_events(
     let events = match missed {
         CatchUp::Changes(mut keys) => {
             keys.extend(uncommitted.cloned().map(EntryKey::Member));
-            let base = (watcher.takes_changes && !watcher.is_new).then_some(revision);
+            let base = (!watcher.is_new).then_some(revision);
             let changed = keys
                 .iter()
                 .filter_map(|key| render(state, key, base, uncommitted));

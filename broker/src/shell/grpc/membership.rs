@@ -253,7 +253,7 @@ fn certificate(reply: Reply) -> Result<Bytes, Status> {
     match reply {
         Reply::Issued { certificate } => Ok(certificate),
         other => Err(Status::internal(format!(
-            "the leader answered {other:?} to a signing request; upgrade the older broker"
+            "the leader answered {other:?} to a signing request"
         ))),
     }
 }

@@ -209,8 +209,7 @@ impl Operator for OperatorService {
                 .and_then(|all| all.get(&id).copied().flatten());
             known.map_or(0, |log_id| log_id.index)
         };
-        let outdated_members = self.broker.problems.lock().outdated();
-        let members_without_priorities = self.broker.problems.lock().without_priorities();
+        let members_without_priorities = self.broker.problems.lock().outdated();
         let health = Some(self.broker.health());
         let quorum_age = self.broker.group.quorum_age();
 
@@ -252,7 +251,6 @@ impl Operator for OperatorService {
             unix_ms: self.broker.unix_ms(),
             removed: state.brokers.retired.iter().copied().collect(),
             problems,
-            outdated_members,
             stores_priorities: true,
             members_without_priorities,
             health,
@@ -419,7 +417,12 @@ impl Operator for OperatorService {
             operator(&self.broker, &request)?;
         } else {
             administrator(&self.broker, &request).await?;
-            self.record_if_operator(&request.get_ref().subject).await?;
+            // An operator that the brokers have not recorded could hide from `operator list`.
+            if request.get_ref().subject.starts_with("operator/") {
+                return Err(Status::permission_denied(
+                    "an operator can renew only its own certificate; `tombolo operator create` makes a new one",
+                ));
+            }
         }
         self.issue(&name, &request.into_inner()).map(Response::new)
     }
@@ -476,7 +479,7 @@ impl Operator for OperatorService {
         let (reply, _) = self.broker.decide(command).await?;
         let Reply::DrillStarted { id } = reply else {
             return Err(Status::internal(format!(
-                "the leader answered {reply:?} to a drill; upgrade the older broker"
+                "the leader answered {reply:?} to a drill"
             )));
         };
         drill.id = id;

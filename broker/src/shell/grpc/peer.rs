@@ -16,9 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Broker, caller, cluster_id, denied, unauthenticated};
 use crate::limits::{CLUSTERS_MAX, SNAPSHOT_MAX_BYTES};
 use crate::shell::raft::group::status_of;
-use crate::shell::raft::message::{
-    BodyError, SnapshotHead, pack_append_reply, pack_reply, unpack, unpack_vote,
-};
+use crate::shell::raft::message::{BodyError, SnapshotHead, pack_append_reply, pack_reply, unpack};
 use crate::shell::raft::types::{BrokerRaft, Snapshot};
 use crate::shell::renewals::renew_here;
 use crate::stored::{CommandResult, decode_batch};
@@ -92,14 +90,14 @@ impl Peer for PeerService {
 
     async fn vote(&self, request: Request<v1::RaftMessage>) -> Result<Response<v1::RaftMessage>, Status> {
         self.check_raft(&request)?;
-        let vote = unpack_vote(request.get_ref()).map_err(body)?;
+        let vote = unpack(request.get_ref()).map_err(body)?;
 
         reply(self.broker.group.raft().vote(vote).await)
     }
 
     async fn pre_vote(&self, request: Request<v1::RaftMessage>) -> Result<Response<v1::RaftMessage>, Status> {
         self.check_raft(&request)?;
-        let vote = unpack_vote(request.get_ref()).map_err(body)?;
+        let vote = unpack(request.get_ref()).map_err(body)?;
 
         reply(self.broker.group.raft().pre_vote(vote).await)
     }

@@ -21,7 +21,6 @@ use tonic::{Status, Streaming};
 use super::watch::not_a_member;
 use super::{Broker, check_version, group_status, invalid, refused};
 use crate::command::Reply;
-use crate::copies::Connection;
 use crate::limits::{PUBLISH_BATCH_BYTES, PUBLISH_OPEN_TIMEOUT, PUBLISH_WINDOW};
 use crate::publishing::{Proposal, PublishStream, RequestEffect, description};
 use crate::shell::metrics::GaugeGuard;
@@ -38,7 +37,6 @@ pub(super) struct Publisher {
     pub(super) joined: u64,
     /// The keys in its certificate chain, after the leaf.
     pub(super) signers: Arc<[Fingerprint]>,
-    pub(super) connection: Connection,
 }
 
 /// Starts the publish stream of `publisher`.
@@ -164,7 +162,6 @@ async fn open_stream(
         cluster,
         joined,
         signers,
-        connection,
     } = publisher;
 
     check_version(open.protocol_version)?;
@@ -190,23 +187,21 @@ async fn open_stream(
     };
     let Reply::Granted { epoch } = reply else {
         return Err(Status::internal(format!(
-            "the leader answered {reply:?} to an open; upgrade the older broker"
+            "the leader answered {reply:?} to an open"
         )));
     };
     // The grant also renews the lease, so the lease starts here.
     broker.renewals.renew(&cluster).await;
-    let (incarnation, joined, publishing) = broker.read(|state| {
+    let (incarnation, joined) = broker.read(|state| {
         (
             state.incarnation,
             state.members.get(&cluster).map(|member| member.joined),
-            PublishStream::new(state, cluster.clone(), epoch, index),
         )
     });
     let is_intermediate_unknown = broker.read(|state| {
         let member = state.members.get(&cluster);
         member.is_some_and(|member| !member.keys.iter().any(|issued| signers.contains(&issued.key)))
     });
-    broker.copies.lock().record_publisher(&connection);
 
     let lease_term_ms = u64::try_from(broker.group.timing().lease_term.as_millis()).unwrap_or(u64::MAX);
     send(
@@ -222,14 +217,12 @@ async fn open_stream(
     .await?;
     tracing::info!(%cluster, epoch, "publish stream opened");
     Ok(Stream {
-        publishing,
+        publishing: PublishStream::new(cluster.clone(), epoch, index),
         broker,
         cluster,
         epoch,
         opened: index,
         joined,
-        connection,
-        reports_copies: true,
     })
 }
 
@@ -257,9 +250,6 @@ struct Stream {
     opened: u64,
     joined: Option<u64>,
     publishing: PublishStream,
-    connection: Connection,
-    /// Agents before release 0.4 do not.
-    reports_copies: bool,
 }
 
 impl Stream {
@@ -278,12 +268,6 @@ impl Stream {
         let status = |refusal: Refusal| refused(refusal.class(), refusal.to_string());
         match member {
             Some((joined, current, ..)) if Some(joined) == self.joined && current > self.epoch => {
-                if !self.reports_copies {
-                    let now = self.broker.seams.clock.now().into_std();
-                    let mut copies = self.broker.copies.lock();
-                    copies.record_superseded(self.cluster.clone(), self.connection.clone(), now);
-                }
-
                 Err(status(Refusal::Superseded {
                     cluster: self.cluster.clone(),
                     held: self.epoch,
@@ -312,9 +296,7 @@ impl Stream {
         if let Some(RequestBody::RenewLease(renewal)) = &request.request {
             let mut reported = broker.problems.lock();
             reported.report(cluster, &renewal.problems);
-            reported.set_outdated(cluster, !renewal.follows_drains);
-            reported.set_follows_priorities(cluster, renewal.follows_priorities);
-            self.reports_copies = renewal.reports_copies;
+            reported.set_outdated(cluster, !renewal.follows_priorities);
         }
         let stored_export = |key: &ServiceKey| broker.read(|state| state.export(key, cluster).cloned());
         let effect = self.publishing.handle(request, stored_export);
@@ -383,9 +365,7 @@ impl Stream {
                 RequestEffect::Proposal(Proposal { sequence, key, .. }) => match outcomes.next() {
                     Some(outcome) => self.reply(sequence, key, outcome, committed.index)?,
                     None => {
-                        return Err(Status::internal(
-                            "the leader returned too few outcomes; upgrade the older broker",
-                        ));
+                        return Err(Status::internal("the leader returned too few outcomes"));
                     }
                 },
             };

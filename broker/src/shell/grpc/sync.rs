@@ -47,7 +47,6 @@ impl Sync for SyncService {
             cluster,
             joined,
             signers: Arc::clone(&caller.signers),
-            connection: Arc::downgrade(&caller.chain),
         };
 
         publish(Arc::clone(&self.broker), publisher, request.into_inner()).map(Response::new)

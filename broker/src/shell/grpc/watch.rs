@@ -76,8 +76,6 @@ pub(super) fn watch(
             broker,
             events: events.clone(),
             watcher,
-            sends_confinements: request.confinements,
-            sends_endpoint_changes: request.endpoint_changes,
         };
         let ended = tokio::select! {
             () = shutdown.drain() => Err(Status::unavailable("this broker is stopping; watch another")),
@@ -99,8 +97,6 @@ pub(super) fn full_state(broker: &Arc<Broker>) -> Events {
         broker: Arc::clone(broker),
         events,
         watcher: None,
-        sends_confinements: true,
-        sends_endpoint_changes: false,
     };
     tokio::spawn(async move {
         // The caller may have disconnected.
@@ -142,10 +138,6 @@ struct EventSender {
     broker: Arc<Broker>,
     events: mpsc::Sender<EventGroup>,
     watcher: Watcher,
-    /// Agents of earlier releases would report them as invalid entries.
-    sends_confinements: bool,
-    /// Whether the watcher can apply changes of single endpoints.
-    sends_endpoint_changes: bool,
 }
 
 /// The watcher has disconnected or reads too slowly.
@@ -208,7 +200,7 @@ impl EventSender {
         let Some((changed, applied)) = missed else {
             return self.send_full_state().await;
         };
-        let base = (self.sends_endpoint_changes && !is_first).then_some(revision);
+        let base = (!is_first).then_some(revision);
         let events = changed.into_iter().map(|value| value.event_since(base, applied));
         let progress = once_with(|| Event::Progress(self.progress(incarnation, applied)));
         self.send(events.chain(progress)).await?;
@@ -231,9 +223,7 @@ impl EventSender {
     }
 
     fn values(&self, state: &State, keys: &BTreeSet<EntryKey>) -> Vec<EntryValue> {
-        let is_known = |key: &&EntryKey| self.sends_confinements || !matches!(key, EntryKey::Confinement(_));
         keys.iter()
-            .filter(is_known)
             .filter_map(|key| EntryValue::of(state, key, self.watcher.as_ref()))
             .collect()
     }

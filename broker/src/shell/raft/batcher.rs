@@ -16,7 +16,8 @@ use crate::command::{Batch, Command};
 use crate::limits::{BATCH_MAX_BYTES, BATCH_MAX_COMMANDS, PROPOSALS_MAX};
 use crate::shell::connect::Peers;
 use crate::shell::metrics::Metrics;
-use crate::stored::{CommandResult, encode_batch, encoded_len, limit, refuse};
+use crate::state::Refusal;
+use crate::stored::{CommandResult, encode_batch, encoded_len};
 
 /// The result of a committed and applied proposal. All its commands are in one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +26,18 @@ pub struct CommitResult {
     pub outcomes: Vec<CommandResult>,
     /// Index of the log entry. 0 if nothing was written, because a broker of the group could not read it.
     pub index: u64,
+}
+
+impl CommitResult {
+    /// The result of `commands` that are not written, because the broker `outdated` cannot read them.
+    pub(super) fn refused(commands: &[Command], outdated: u64) -> Self {
+        let refusal = CommandResult::from(Err(Refusal::BrokerOutdated(outdated)));
+
+        Self {
+            outcomes: vec![refusal; commands.len()],
+            index: 0,
+        }
+    }
 }
 
 struct Proposal {
@@ -80,13 +93,13 @@ impl Batcher {
     }
 }
 
-/// The newest stored format that every broker of the group reads.
-pub(super) fn group_format(raft: &Raft, peers: &Peers, replica: &Replica) -> u32 {
+/// A running broker of the group that cannot read the next entry.
+fn outdated_broker(raft: &Raft, peers: &Peers) -> Option<u64> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let brokers = metrics.membership_config.membership().nodes();
-    let others = brokers.map(|(id, _)| *id).filter(|id| *id != metrics.id);
-    peers.common_format(others, || replica.format())
+
+    brokers.map(|(id, _)| *id).find(|id| peers.is_outdated(*id))
 }
 
 async fn write_batches(
@@ -113,27 +126,23 @@ async fn write_batches(
         if batch.is_empty() {
             continue;
         }
-        let format = group_format(&raft, &peers, &replica);
-        let mut commands = Vec::new();
-        let mut answers = Vec::with_capacity(batch.len());
-        for mut proposal in batch {
-            proposal
-                .commands
-                .iter_mut()
-                .for_each(|command| limit(command, format));
-            if let Some(outcomes) = refuse(&proposal.commands, format) {
+        if let Some(outdated) = outdated_broker(&raft, &peers) {
+            for proposal in batch {
+                let refused = CommitResult::refused(&proposal.commands, outdated);
                 // The caller may have given up; nothing was written.
-                let _ = proposal.answer.send(Ok(CommitResult { outcomes, index: 0 }));
-                continue;
+                let _ = proposal.answer.send(Ok(refused));
             }
-            answers.push((proposal.commands.len(), proposal.answer));
-            commands.extend(proposal.commands);
-        }
-        if commands.is_empty() {
             continue;
         }
 
-        let time = EntryTime::now(&*clock, &peers, &replica, format);
+        let mut commands = Vec::new();
+        let mut answers = Vec::with_capacity(batch.len());
+        for proposal in batch {
+            answers.push((proposal.commands.len(), proposal.answer));
+            commands.extend(proposal.commands);
+        }
+
+        let time = EntryTime::now(&*clock, &peers, &replica);
         commands.extend(time.correction_ms.map(|to_ms| Command::CorrectClock { to_ms }));
         let encoded = encode_batch(&Batch {
             unix_ms: time.unix_ms,

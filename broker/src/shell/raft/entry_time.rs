@@ -5,7 +5,6 @@ use tombolo_daemon::seam::clock::{Clock, unix_ms};
 
 use super::state_machine::Replica;
 use crate::shell::connect::Peers;
-use crate::stored::CLOCK_CORRECTIONS;
 
 /// The time of one entry.
 #[derive(Debug, Clone, Copy)]
@@ -19,22 +18,16 @@ pub struct EntryTime {
 }
 
 impl EntryTime {
-    /// `format` is that of the group. Brokers before 0.4 know no correction, so their entries have the wall time.
-    pub fn now(clock: &dyn Clock, peers: &Peers, replica: &Replica, format: u32) -> Self {
+    /// Reads the wall clock and the clock of the group.
+    pub fn now(clock: &dyn Clock, peers: &Peers, replica: &Replica) -> Self {
         let at = clock.now();
         let wall_ms = unix_ms(clock.wall());
-        let can_correct = format >= CLOCK_CORRECTIONS;
         let is_ahead = replica.read(|state| state.clock_ahead_ms(wall_ms)).is_some();
-
-        let mut group_clock = peers.group_clock.lock();
-        if !can_correct {
-            group_clock.set(wall_ms, at.into_std());
-        }
-        let unix_ms = group_clock.follow(wall_ms, at.into_std());
+        let unix_ms = peers.group_clock.lock().follow(wall_ms, at.into_std());
 
         Self {
             unix_ms,
-            correction_ms: (can_correct && (is_ahead || unix_ms != wall_ms)).then_some(wall_ms),
+            correction_ms: (is_ahead || unix_ms != wall_ms).then_some(wall_ms),
             at,
         }
     }

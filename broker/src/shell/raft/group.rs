@@ -15,7 +15,7 @@ use tombolo_wire::v1::peer_client::PeerClient;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::batcher::{Batcher, CommitResult, group_format};
+use super::batcher::{Batcher, CommitResult};
 use super::entry_time::EntryTime;
 use super::reads::Reads;
 use super::state_machine::{Raft, Replica};
@@ -27,7 +27,7 @@ use crate::limits::{BATCH_MAX_BYTES, PROPOSE_TIMEOUT};
 use crate::shell::config::{Profile, Timing};
 use crate::shell::connect::{Lane, Peers};
 use crate::state::millis;
-use crate::stored::{CLOCK_CORRECTIONS, CommandResult, encode_commands, limit, refuse};
+use crate::stored::{CommandResult, encode_commands};
 use crate::succession::Voter;
 
 /// Pause before the next attempt, unless the leadership changes earlier.
@@ -163,7 +163,7 @@ impl Group {
     /// The time that an entry of this leader would get now.
     #[must_use]
     pub fn entry_time(&self, clock: &dyn Clock) -> EntryTime {
-        EntryTime::now(clock, &self.peers, &self.replica, self.format())
+        EntryTime::now(clock, &self.peers, &self.replica)
     }
 
     /// Records a call of this follower to `leader`.
@@ -209,12 +209,6 @@ impl Group {
         }
     }
 
-    /// The newest stored format that every broker of the group reads.
-    #[must_use]
-    pub fn format(&self) -> u32 {
-        group_format(&self.raft, &self.peers, &self.replica)
-    }
-
     /// The other voters, as this leader sees them.
     #[must_use]
     pub fn other_voters(&self) -> Vec<Voter> {
@@ -227,8 +221,6 @@ impl Group {
             Voter {
                 id,
                 is_answering: answer.is_some(),
-                // The release that added this format added the transfer too.
-                knows_transfer: answer.is_some_and(|answer| answer.reads_format >= CLOCK_CORRECTIONS),
                 cannot_dial_leader: answer.is_some_and(|answer| answer.cannot_dial_leader),
                 gets_no_entries: self.peers.gets_no_entries(id, self.timing().lease_term),
                 matched: matched.map_or(0, |log_id| log_id.index),
@@ -469,15 +461,11 @@ impl Group {
         address: SocketAddr,
         commands: &[Command],
     ) -> Result<CommitResult, AttemptError> {
-        let mut commands = commands.to_vec();
-        let format = self
-            .peers
-            .common_format(std::iter::once(id), || self.replica.format());
-        commands.iter_mut().for_each(|command| limit(command, format));
-        if let Some(outcomes) = refuse(&commands, format) {
-            return Ok(CommitResult { outcomes, index: 0 });
+        if self.peers.is_outdated(id) {
+            return Ok(CommitResult::refused(commands, id));
         }
-        let command = encode_commands(&commands);
+
+        let command = encode_commands(commands);
         if command.len() > BATCH_MAX_BYTES {
             return Err(AttemptError::TooLarge(command.len()));
         }

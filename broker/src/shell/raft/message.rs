@@ -1,9 +1,10 @@
-//! The bodies of Raft messages, in postcard. All releases read them: later fields follow the earlier ones, and a reader ignores
-//! what it does not know. Errors are gRPC statuses.
+//! The bodies of Raft messages, in postcard. A new field follows the others, because a reader ignores what it does not know.
+//!
+//! Errors are gRPC statuses. A reply is still wrapped in `Ok`, because brokers of 0.7 read that byte.
 
 use std::convert::Infallible;
 
-use openraft::raft::{AppendError, AppendResult, ConflictHint, VoteRequest};
+use openraft::raft::{AppendError, AppendResult, ConflictHint};
 use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ use crate::stored::FORMAT;
 /// Why a message body cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    /// The sender's build is more than two releases older or newer.
+    /// The sender's build encodes messages in another way.
     #[error("the Raft message has format {0}, this build uses {RAFT_FORMAT}; upgrade the older broker")]
     Format(u32),
     /// The bytes are not a valid message.
@@ -24,9 +25,9 @@ pub enum BodyError {
     /// The value has a part that the format cannot hold.
     #[error("the Raft message does not encode: {0}")]
     Unencodable(#[from] SerializerError<Infallible, Infallible>),
-    /// The reply has an error. Only brokers before 0.4 send one.
-    #[error("the other broker's Raft has stopped; see its log")]
-    Stopped,
+    /// The reply is not wrapped in `Ok`.
+    #[error("the other broker has sent an error instead of a reply; see its log")]
+    Failed,
     /// The reply does not fit its request.
     #[error("the other broker reports a conflict before the first entry of the log")]
     Conflict,
@@ -46,7 +47,7 @@ pub struct SnapshotHead {
 enum AppendReply {
     Success,
     PartialSuccess(Option<LogId>),
-    /// The follower's hint may follow.
+    /// The follower's optional hint follows.
     Conflict,
     HigherVote(Vote),
 }
@@ -85,21 +86,7 @@ pub fn pack_reply<T: Serialize>(body: &T) -> Result<v1::RaftMessage, BodyError> 
 /// # Errors
 /// [`BodyError`]
 pub fn unpack_reply<T: DeserializeOwned>(message: &v1::RaftMessage) -> Result<T, BodyError> {
-    unpack::<Result<T, ()>>(message)?.map_err(|()| BodyError::Stopped)
-}
-
-/// Decodes a request for a vote.
-///
-/// # Errors
-/// [`BodyError`]
-pub fn unpack_vote(message: &v1::RaftMessage) -> Result<VoteRequest<BrokerRaft>, BodyError> {
-    let ((vote, last_log_id), rest) = postcard::take_from_bytes(body_of(message)?)?;
-
-    Ok(VoteRequest {
-        vote,
-        last_log_id,
-        leadership_transfer_from: later_field(rest)?,
-    })
+    unpack::<Result<T, ()>>(message)?.map_err(|()| BodyError::Failed)
 }
 
 /// Encodes the reply to an append whose last entry is `last`.
@@ -131,12 +118,12 @@ pub fn unpack_append_reply(
 ) -> Result<AppendResult<BrokerRaft>, BodyError> {
     let (reply, rest) = postcard::take_from_bytes::<Result<AppendReply, ()>>(body_of(message)?)?;
 
-    Ok(match reply.map_err(|()| BodyError::Stopped)? {
+    Ok(match reply.map_err(|()| BodyError::Failed)? {
         AppendReply::Success => Ok(last),
         AppendReply::PartialSuccess(matched) => Ok(matched.clamp(previous, last)),
         AppendReply::Conflict => Err(AppendError::Conflict {
             log_id: previous.ok_or(BodyError::Conflict)?,
-            hint: later_field(rest)?.map(ConflictHint::new),
+            hint: postcard::from_bytes::<Option<_>>(rest)?.map(ConflictHint::new),
         }),
         AppendReply::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
     })
@@ -149,16 +136,10 @@ fn body_of(message: &v1::RaftMessage) -> Result<&[u8], BodyError> {
     }
 }
 
-/// An optional field that brokers before 0.4 do not send.
-fn later_field<T: DeserializeOwned>(rest: &[u8]) -> Result<Option<T>, BodyError> {
-    match rest {
-        [] => Ok(None),
-        bytes => Ok(postcard::from_bytes(bytes)?),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use openraft::raft::VoteRequest;
+
     use super::*;
     use crate::shell::raft::types::LeaderId;
 
@@ -175,38 +156,47 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_begins_with_the_bytes_of_earlier_releases() {
-        const EARLIER: &[u8] = &[5, 2, 0, 1, 4, 1, 9];
+    fn a_vote_keeps_its_bytes() {
         let mut request = VoteRequest::<BrokerRaft>::new(Vote::new(5, 2), id(9));
-        assert_eq!(unpack_vote(&message(EARLIER)).unwrap(), request);
+        let table: [(_, &[u8]); 2] = [
+            (None, &[5, 2, 0, 1, 4, 1, 9, 0]),
+            (
+                Some(Vote::new_committed(4, 1)),
+                &[5, 2, 0, 1, 4, 1, 9, 1, 4, 1, 1],
+            ),
+        ];
 
-        request.leadership_transfer_from = Some(Vote::new_committed(4, 1));
-        let packed = pack(&request).unwrap();
-        assert!(packed.body.starts_with(EARLIER));
-        assert_eq!(unpack_vote(&packed).unwrap(), request);
+        for (transfer_from, bytes) in table {
+            request.leadership_transfer_from = transfer_from;
+            assert_eq!(pack(&request).unwrap().body, bytes);
+            assert_eq!(
+                unpack::<VoteRequest<BrokerRaft>>(&message(bytes)).unwrap(),
+                request
+            );
+        }
     }
 
     #[test]
-    fn replies_to_appends_begin_with_the_bytes_of_earlier_releases() {
+    fn replies_to_appends_keep_their_bytes() {
         let conflict = |hint| {
             let log_id = id(7).unwrap();
             Err(AppendError::Conflict { log_id, hint })
         };
         let hint = ConflictHint::new(id(3).into_iter().collect());
-        let table: [(AppendResult<BrokerRaft>, &[u8]); 4] = [
+        let table: [(AppendResult<BrokerRaft>, &[u8]); 5] = [
             (Ok(id(9)), &[0, 0]),
             (Ok(id(8)), &[0, 1, 1, 4, 1, 8]),
-            (conflict(Some(hint)), &[0, 2]),
+            (conflict(None), &[0, 2, 0]),
+            (conflict(Some(hint)), &[0, 2, 1, 1, 4, 1, 3]),
             (Err(AppendError::HigherVote(Vote::new(5, 2))), &[0, 3, 5, 2, 0]),
         ];
         let unpacked = |message: &v1::RaftMessage| unpack_append_reply(message, id(7), id(9));
 
-        for (result, earlier) in table {
+        for (result, bytes) in table {
             let packed = pack_append_reply(result.clone(), id(9)).unwrap();
-            assert!(packed.body.starts_with(earlier), "{result:?}");
+            assert_eq!(packed.body, bytes, "{result:?}");
             assert_eq!(unpacked(&packed).unwrap(), result);
         }
-        assert_eq!(unpacked(&message(&[0, 2])).unwrap(), conflict(None));
-        assert!(matches!(unpacked(&message(&[1, 1, 2])), Err(BodyError::Stopped)));
+        assert!(matches!(unpacked(&message(&[1, 1, 2])), Err(BodyError::Failed)));
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tombolo_wire::v1;
 use tombolo_wire::v1::peer_client::PeerClient;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use super::message::{BodyError, SnapshotHead, pack, unpack_append_reply, unpack_reply};
 use super::types::{Addresses, BrokerRaft, Snapshot, Vote};
@@ -140,14 +140,9 @@ impl Connection {
         request: VoteRequest<BrokerRaft>,
     ) -> Result<VoteResponse<BrokerRaft>, CallError> {
         let mut client = self.client(Lane::Control)?;
+        let reply = timeout(ELECTION_CALL_TIMEOUT, client.pre_vote(pack(&request)?)).await??;
 
-        match timeout(ELECTION_CALL_TIMEOUT, client.pre_vote(pack(&request)?)).await? {
-            // A broker before 0.4 decides only in the real election.
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(VoteResponse::new(request.vote, None, true))
-            }
-            reply => Ok(unpack_reply(&self.record(reply?))?),
-        }
+        Ok(unpack_reply(&self.record(reply))?)
     }
 
     async fn send_transfer(

@@ -16,7 +16,7 @@ use super::types::{BrokerRaft, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, S
 use crate::limits::WATCH_LOG_MAX;
 use crate::shell::sealed::{self, Kind};
 use crate::state::{self, EntryKey, State};
-use crate::stored::{CommandResult, decode_batch, decode_state, encode_state, format_of_state};
+use crate::stored::{CommandResult, decode_batch, decode_state, encode_state};
 use crate::watch_log::WatchLog;
 
 /// The group's Raft.
@@ -64,12 +64,6 @@ impl Replica {
     pub fn read_changes<T>(&self, read: impl FnOnce(&State, &WatchLog) -> T) -> T {
         let inner = self.inner.read();
         read(&inner.state, &inner.changes)
-    }
-
-    /// The stored format that the applied state needs. Every broker of the group can read it.
-    #[must_use]
-    pub fn format(&self) -> u32 {
-        self.read(format_of_state)
     }
 
     /// The term of the last applied entry.

@@ -171,16 +171,8 @@ impl Agent {
             incarnation,
             revision,
             confinements: true,
-            endpoint_changes: false,
+            endpoint_changes: true,
         };
-        self.watch_with(api, request).await
-    }
-
-    pub(crate) async fn watch_with(
-        &self,
-        api: SocketAddr,
-        request: v1::WatchRequest,
-    ) -> Result<Watch, Status> {
         let events = SyncClient::new(self.channel(api))
             .watch(request)
             .await?

@@ -88,24 +88,3 @@ fn force_accepts_a_known_shortage_but_waits_for_the_pods_that_fit() {
     log.done(sized("east", 3, 1, 3, Constraint::Range));
     assert_eq!(log.accepted(), 0);
 }
-
-#[test]
-fn a_group_with_an_older_broker_does_not_wait() {
-    for (format, accepted) in [(9, 0), (10, 100)] {
-        let mut log = Log::busy();
-        for mut command in [
-            sized("west", 6, 6, 30, Constraint::Range),
-            sized("east", 1, 1, 30, Constraint::Range),
-        ] {
-            limit(&mut command, format);
-            assert!(refuse(std::slice::from_ref(&command), format).is_none());
-            log.done(command);
-        }
-
-        let mut start = drain("west", &[0], false);
-        limit(&mut start, format);
-        log.done(start);
-        assert_eq!(log.after(STEP_MS), accepted);
-        assert_eq!(format_of_state(&log.state), format);
-    }
-}

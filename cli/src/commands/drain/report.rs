@@ -57,7 +57,7 @@ pub(super) struct DrainResult {
     brokers: Option<Vec<String>>,
     /// Services that had no other place.
     staying: Vec<String>,
-    /// Members that keep sending calls.
+    /// Members that are older than 0.7, and may keep sending calls.
     outdated_members: Vec<String>,
     /// Services whose export ignores drains.
     excepted: Vec<String>,
@@ -69,8 +69,6 @@ pub(super) struct DrainResult {
     refusals: Vec<String>,
     /// What still arrives; null unless the cluster accepts no calls.
     pub(super) remainder: Option<Remainder>,
-    #[serde(skip)]
-    rules: Rules,
 }
 
 #[derive(Debug, Serialize)]
@@ -103,7 +101,6 @@ impl Progress {
                 "The brokers run a baseline and the steps, for {} each. They go on if this command ends.",
                 format_exact(drain.schedule.step_duration)
             ));
-            lines.extend(rules_note(drain.schedule.rules));
         }
         for (number, tally) in drain.tallies.iter().enumerate().skip(self.ended) {
             if number >= self.begun {
@@ -231,24 +228,10 @@ pub(super) fn brokers_note(cluster: &str, brokers: &[String]) -> String {
     )
 }
 
-fn rules_note(rules: Rules) -> Option<String> {
-    let (release, unjudged) = match rules {
-        Rules::Failures => ("0.4", "statuses below 500, missing answers and latency"),
-        Rules::AllAnswers => ("0.5", "latency and single callers"),
-        Rules::MovedCalls => ("0.6", "public calls that move after the last step"),
-        Rules::PublicCalls => ("0.7", "public calls that reach no cluster"),
-        Rules::LostPublicCalls => return None,
-    };
-
-    Some(format!(
-        "a broker is older than {release}, so {unjudged} are not judged"
-    ))
-}
-
 pub(super) fn outdated_note(members: &[String]) -> Option<String> {
     (!members.is_empty()).then(|| {
         format!(
-            "too old to follow a drain: {}; callers there keep their traffic where it is until `tombolo upgrade`",
+            "older than 0.7: {}; callers there may ignore the drain; upgrade these clusters to 0.7 first",
             shortened_list(members, NAMED_MAX)
         )
     })
@@ -272,7 +255,6 @@ impl DrainResult {
             excepted: excepted.map(|export| export.key.to_string()).collect(),
             pinned: pinned.keys().map(ToString::to_string).collect(),
             remainder: None,
-            rules: Rules::LostPublicCalls,
             brokers: watched
                 .view
                 .of_cluster(&watched.cluster)
@@ -316,7 +298,6 @@ impl DrainResult {
             steps: drain.tallies.iter().enumerate().map(step).collect(),
             conclusive: doubt.is_none(),
             doubt,
-            rules: drain.schedule.rules,
             staying: drain.staying.iter().map(ToString::to_string).collect(),
             ..Self::without_steps(watched)
         }
@@ -409,7 +390,6 @@ impl DrainResult {
 
         let warnings = [
             self.doubt.as_ref().map(|doubt| format!("inconclusive: {doubt}")),
-            rules_note(self.rules),
             named(&self.staying).map(|services| format!("it still gets calls to {services}")),
             named(&self.excepted)
                 .map(|services| format!("tombolo.io/drain keeps the calls to {services} there")),

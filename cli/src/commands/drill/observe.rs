@@ -220,7 +220,7 @@ async fn report(connector: &BrokerConnector, drill: &Drill, started: Instant) ->
         sleep(RETRY_PAUSE).await;
     }
     let check = if drill.kind.properties().is_in_sidecars {
-        "check that it has sidecars of this release (`tombolo get meshed` lists those in pods), and the logs of its agent"
+        "check that it has sidecars (`tombolo get meshed` lists those in pods), and the logs of its agent"
     } else {
         "check the logs of its gateway and its agent"
     };

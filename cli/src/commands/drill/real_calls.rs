@@ -149,7 +149,7 @@ impl RealCalls {
             Some(failure) => Some(format!("the real calls are unknown: {failure}")),
             None => (!self.unheard.is_empty()).then(|| {
                 let clusters = shortened_list(&self.unheard, NAMED_MAX);
-                format!("the real calls in {clusters} are unknown: an agent is away or older than 0.4")
+                format!("the real calls in {clusters} are unknown: an agent is away")
             }),
         };
 

@@ -62,7 +62,6 @@ impl Runner<'_> {
     pub(super) async fn run_scheduled(&self, kind: DrillKind) -> Result<ExitCode> {
         let Self { args, view, .. } = *self;
 
-        // An older broker would ignore the schedule. It has no history, so both calls go to one broker.
         let mut client = self.connector.connect().await?;
         let records = drill_history::read(&mut client, Records::Decisive).await?;
         let (requested, skip) = scheduled::choose(view, args, kind, &records)?;

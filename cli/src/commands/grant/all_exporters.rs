@@ -14,14 +14,11 @@ use crate::operator::view::View;
 use crate::operator::{BrokerConnector, status_error};
 use crate::output::{print_line, warn};
 
-/// The importers of each service with such a grant. Brokers of earlier releases have none.
+/// The importers of each service with such a grant.
 pub(super) async fn list(target: &GlobalOptions) -> Result<BTreeMap<ServiceKey, BTreeSet<ClusterId>>> {
     let mut client = BrokerConnector::from_target(target)?.connect().await?;
-    let settings = match current_settings(&mut client).await {
-        Ok(current) => current.settings,
-        Err(status) if status.code() == Code::Unimplemented => Settings::default(),
-        Err(status) => return Err(status_error(&status)),
-    };
+    let current = current_settings(&mut client).await;
+    let settings = current.map_err(|status| status_error(&status))?.settings;
 
     let grants = settings.iter().filter_map(|setting| match setting {
         Setting::Importers(service, Some(importers)) => Some((service.clone(), importers.clone())),

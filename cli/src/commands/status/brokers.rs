@@ -10,7 +10,7 @@ use crate::output::format_duration;
 /// A write to the log that has taken this long hangs, milliseconds.
 const HANGS_AFTER_MS: u64 = 5_000;
 
-/// A leader corrects the replicated clock at once, unless a broker is too old. A smaller difference does no harm, milliseconds.
+/// A leader corrects the replicated clock at once, unless it cannot write. A smaller difference does no harm, milliseconds.
 const CLOCK_AHEAD_MAX_MS: u64 = 5_000;
 
 /// The findings for the `replies` of all brokers that answer.
@@ -134,7 +134,7 @@ fn clock_ahead(leaders: &v1::BrokerHealth) -> Option<Finding> {
         Finding::problem(
             "the brokers",
             format!("their replicated clock is {ahead} ahead, so tokens, drains and drills last longer"),
-            "the leader corrects it when all brokers run release 0.4 or later",
+            "the leader corrects it with its next write; see the leader's log",
         )
     })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tombolo_clusterset::{ClusterId, Lease, shortened_list};
 use tombolo_wire::v1;
 
-use super::{Broker, Group, ProcessInfo, advertised, compat, pods, services};
+use super::{Broker, Group, ProcessInfo, advertised, outdated, pods, services};
 use crate::finding::{Finding, reported};
 use crate::operator::view::{BrokerFailure, From, View, now_unix_ms};
 use crate::output::format_duration;
@@ -38,7 +38,7 @@ pub(super) fn of(
     findings.extend(agent_findings(view));
     findings.extend(service_findings(view));
     findings.extend(member_problems(view, replies));
-    findings.extend(compat::ignored_priorities(&view.records, replies));
+    findings.extend(outdated::findings(replies));
     findings.extend(unencrypted_networks(view));
     if let Some(rotation) = rotation.filter(|rotation| rotation.stage != "steady") {
         let message = match rotation.lagging.as_slice() {

@@ -1,12 +1,14 @@
 //! `about.k8s.io`: ClusterProperty (KEP-2149), a property that identifies or describes a cluster.
 
+mod stored;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::TypeMeta;
 use kube::{CustomResource, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::well_known::{FIELD_MANAGER, MANAGED_BY, TOMBOLO};
+use super::well_known::{MANAGED_BY, TOMBOLO};
 
 /// A property of the cluster. The object's name is the name of the property.
 #[derive(Resource, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -20,27 +22,12 @@ pub struct ClusterProperty {
     pub spec: Option<ClusterPropertySpec>,
 }
 
-/// Whether Tombolo created the ClusterProperty with this metadata: it has Tombolo's label. Release 0.1 did not set it; then
-/// nobody else may manage a part of its spec.
+/// Whether Tombolo created the ClusterProperty with this metadata.
 #[must_use]
 pub fn is_ours(meta: &ObjectMeta) -> bool {
-    let labels = meta.labels.as_ref();
-    if labels
-        .and_then(|labels| labels.get(MANAGED_BY))
-        .map(String::as_str)
-        == Some(TOMBOLO)
-    {
-        return true;
-    }
-    let entries = meta.managed_fields.iter().flatten();
-    let mut managers = entries
-        .filter(|entry| {
-            let fields = entry.fields_v1.as_ref();
-            fields.is_some_and(|fields| !fields.0["f:spec"].is_null())
-        })
-        .map(|entry| entry.manager.as_deref())
-        .peekable();
-    managers.peek().is_some() && managers.all(|manager| manager == Some(FIELD_MANAGER))
+    let manager = meta.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY));
+
+    manager.is_some_and(|manager| manager == TOMBOLO) || stored::is_written_only_by_agents(meta)
 }
 
 /// The value of a property.
@@ -77,6 +64,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::api::well_known::FIELD_MANAGER;
 
     #[test]
     fn properties_of_others_are_not_ours() {

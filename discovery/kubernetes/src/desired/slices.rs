@@ -385,7 +385,7 @@ fn mirrored_endpoint(
         },
         hostname: endpoint.hostname.as_ref().map(ToString::to_string),
         zone: endpoint.zone.clone(),
-        // Replicas of release 0.1 do not know hints in slices with endpoints of this cluster, and would fight over them.
+        // A replica of 0.7 writes no hints for endpoints of this cluster, and would remove them.
         has_zone_hint: !own
             && !inputs.is_headless()
             && is_remote_ready

@@ -200,7 +200,7 @@ fn desired(input: &PlanInput<'_>, state: &ImportState) -> Option<BTreeMap<String
 
 /// Closes the slices of living gateways that are not among the `open` ones, so that their connections go on.
 ///
-/// Only an existing slice is closed. A leader before release 0.7 deletes it, and it must not come back.
+/// Only an existing slice is closed. A deleted one has no connections left, and must not come back.
 fn closed_slices(input: &PlanInput<'_>, state: &ImportState, open: &[OwnSlice]) -> Vec<OwnSlice> {
     let names: BTreeSet<&String> = open.iter().map(|one| &one.name).collect();
     let open: BTreeSet<_> = open

@@ -322,7 +322,7 @@ mod tests {
 
     use super::*;
 
-    /// As release 0.5 stores it.
+    /// A stored record that has only the required fields.
     const RAISED: &str = r#"{
         "request": {"target": {"Hpa": "web"}, "range": {"min": 1, "max": 30}},
         "memory": {

@@ -8,6 +8,7 @@ mod binding;
 mod credential;
 mod expiry;
 mod secret_sync;
+mod stored;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -212,7 +213,7 @@ async fn try_acquire(
             Some(bound) if bound != uid => return Ok(Attempt::Copy(files)),
             Some(_) => {}
             None => {
-                if let Err(reason) = binding::bind(secrets, uid).await {
+                if let Err(reason) = stored::bind(secrets, uid).await {
                     return Ok(Attempt::Waiting(reason));
                 }
             }

@@ -40,9 +40,6 @@ const RESTORE_PATIENCE: Duration = Duration::from_secs(10);
 /// How often a follower reads the records. It needs them for its metrics, and for its first publication as leader.
 const FOLLOW_EVERY: Duration = Duration::from_secs(10);
 
-/// How often a capacity is sent again that the brokers have dropped, because one of them is too old for it.
-const RESEND_EVERY: Duration = Duration::from_secs(60);
-
 /// Concurrent requests.
 const REQUESTS_MAX: usize = 8;
 
@@ -58,7 +55,6 @@ pub(super) struct Scaler {
     /// The exports that have a metric.
     measured: BTreeSet<ServiceKey>,
     loaded_at: Option<Instant>,
-    resent_at: Instant,
     last_error: Option<StoreError>,
     agent: mpsc::Sender<PlatformEvent>,
     metrics: Metrics,
@@ -82,7 +78,6 @@ impl Scaler {
             published: BTreeMap::new(),
             measured: BTreeSet::new(),
             loaded_at: None,
-            resent_at: seams.clock.now().into_std(),
             last_error: None,
             agent,
             metrics,
@@ -110,7 +105,7 @@ impl Scaler {
             sleep(ROUND_PAUSE).await;
         }
 
-        self.publish(|_| false).await;
+        self.publish().await;
     }
 
     pub(super) async fn run(
@@ -134,14 +129,7 @@ impl Scaler {
                 None => self.follow(&view).await,
             };
             self.log(result);
-
-            // The agent sends only changes, so one round goes without the capacity.
-            let resends = self.now() >= self.resent_at + RESEND_EVERY;
-            if resends {
-                self.resent_at = self.now();
-            }
-            self.publish(|key| resends && view.scaled.get(key).is_some_and(|one| one.lacks_capacity))
-                .await;
+            self.publish().await;
         }
     }
 
@@ -320,7 +308,7 @@ impl Scaler {
     }
 
     /// Passes the stored floors to the metrics, and the capacities to the agent.
-    async fn publish(&mut self, is_withheld: impl Fn(&ServiceKey) -> bool) {
+    async fn publish(&mut self) {
         let records = self.store.records();
         let labels = |key: &ServiceKey| ExportLabels {
             export: key.to_string(),
@@ -342,12 +330,7 @@ impl Scaler {
                 .get_or_create_owned(&labels(key))
                 .set(missing.into());
             self.measured.insert(key.clone());
-            capacities.extend(
-                memory
-                    .capacity
-                    .filter(|_| !is_withheld(key))
-                    .map(|one| (key.clone(), one)),
-            );
+            capacities.extend(memory.capacity.map(|one| (key.clone(), one)));
         }
 
         // The controller notices if the agent has ended.

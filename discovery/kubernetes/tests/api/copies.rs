@@ -18,7 +18,7 @@ fn an_identity_is_bound_at_the_first_start_and_refused_in_another_cluster() {
         east.edit("v1", "Secret", SYSTEM, "tombolo-identity", &patch);
     };
 
-    // Earlier releases leave no annotation.
+    // A stored Secret may lack the annotation.
     replica.kill_agent();
     bind(Value::Null);
     replica.start_agent();

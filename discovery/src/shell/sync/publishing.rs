@@ -244,7 +244,7 @@ impl Session {
 
                             // In the stream, the renewal waits behind the changes.
                             let is_busy = !is_queued || self.publisher.lock().in_flight() > 0 || renewals.is_overdue();
-                            if is_busy && grant.has_renew_lease {
+                            if is_busy {
                                 renewal_calls.push(timeout(term, renew_by_call(client.clone(), grant.epoch)));
                             }
                         }

@@ -164,7 +164,7 @@ impl Sync for Services {
                             epoch: granted_epoch,
                             lease_term_ms: 1_000,
                             incarnation: INCARNATION,
-                            has_renew_lease: false,
+                            has_renew_lease: true,
                         }))
                     }
                     Publish::Init(_) => {
@@ -281,7 +281,9 @@ impl Sync for Services {
         &self,
         _: Request<v1::RenewLeaseRequest>,
     ) -> Result<Response<v1::PublishLeaseRenewed>, Status> {
-        panic!("this broker does not offer the call");
+        Err(Status::unavailable(
+            "this broker renews leases only in the stream",
+        ))
     }
 
     async fn report_drill(

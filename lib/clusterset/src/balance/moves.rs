@@ -51,7 +51,7 @@ pub enum Cause {
 pub struct MovedCalls {
     /// Those since the last report.
     pub new: u64,
-    /// None for [`Cause::Unreachable`], [`Cause::OpenConnections`] and [`Cause::Dead`], and from callers before release 0.6.
+    /// None for [`Cause::Unreachable`], [`Cause::OpenConnections`] and [`Cause::Dead`].
     pub recent: Option<RecentCalls>,
 }
 

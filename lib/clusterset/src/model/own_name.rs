@@ -1,7 +1,7 @@
 //! The own name of a Service that has opted in to failover, such as `catalog` or `catalog.shop.svc.cluster.local`.
 //!
 //! A snapshot describes that Service as *local first*: other clusters get calls only while no local pod can answer. That holds for
-//! ports without HTTP, and for the proxies of earlier releases. On HTTP and gRPC ports, the name behaves like the clusterset name: it
+//! ports without HTTP. On HTTP and gRPC ports, the name behaves like the clusterset name: it
 //! follows results and drains.
 //!
 //! Only the export of the own cluster gives it annotations, so no other cluster can pull its calls away. The same holds for

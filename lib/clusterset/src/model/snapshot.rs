@@ -155,7 +155,7 @@ impl History {
     }
 }
 
-/// Most external IPs of a Service. Earlier releases get them as one text of at most 4,096 bytes.
+/// Most external IPs of a Service. A process of 0.7 stores them as one text of at most 4,096 bytes.
 pub const EXTERNAL_IPS_MAX: usize = 64;
 
 impl ClusterView {
@@ -246,10 +246,8 @@ pub struct LocalExport {
 pub struct PolicyObject {
     /// When the object was created, milliseconds since the Unix epoch. 0 if unknown.
     pub created_ms: u64,
-    /// The object as JSON, in the form that every release reads.
+    /// The object as JSON.
     pub document: String,
-    /// The same object with a field for everything that `document` disguises. It may always be missing.
-    pub typed_document: Option<String>,
 }
 
 /// A persistent map. Copies share their unchanged entries, so that copying, changing and comparing take time in proportion to the

@@ -6,13 +6,13 @@
 //! lasts until [`PublicCalls`] have moved.
 
 mod arrivals;
-pub mod compat;
 mod cover;
 mod judge;
 mod outlook;
 mod preparation;
 mod public;
 mod risk;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -59,22 +59,22 @@ pub struct Schedule {
     pub error_budget: Share,
     /// See [`crate::operations::evidence::Budgets::latency`].
     pub latency_budget: Option<Duration>,
-    /// The newest rules that all brokers had at the start.
+    /// The rules of the release that began the drain.
     pub rules: Rules,
 }
 
-/// What the brokers judge. A drain keeps its rules, so that all brokers come to the same result.
+/// What the brokers judge. A new drain has the last variant. A stored drain keeps its rules, so that a replay has the same result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rules {
-    /// Release 0.3: the failures of each service.
+    /// The failures of each service.
     Failures,
-    /// Release 0.4: all its outcomes.
+    /// All outcomes of each service.
     AllAnswers,
-    /// Release 0.5: outcomes and latency of the calls that moved, for each caller.
+    /// The outcomes and latency of the calls that moved, for each caller.
     MovedCalls,
-    /// Release 0.6: the same, and the last step waits for public calls.
+    /// Like `MovedCalls`, and the last step waits for public calls.
     PublicCalls,
-    /// The same, and public calls that reach no cluster roll it back.
+    /// Like `PublicCalls`, and public calls that reach no cluster roll the drain back.
     LostPublicCalls,
 }
 
@@ -97,7 +97,7 @@ pub struct Drain {
     pub receivers: BTreeSet<ClusterId>,
     /// Services that had no other place when the operator forced the drain.
     pub staying: BTreeSet<ServiceKey>,
-    /// When each cluster last reported. Agents of earlier releases never do.
+    /// When each cluster last reported.
     pub reported_ms: BTreeMap<ClusterId, u64>,
     /// Set during the baseline, if any export lets Tombolo scale its workload.
     pub preparation: Option<Preparation>,

@@ -119,32 +119,6 @@ fn only_the_edge_knows_the_remote_address() {
 }
 
 #[test]
-fn an_earlier_sidecar_takes_no_policy_of_the_edge_for_its_own() {
-    for (kind, spec) in [
-        (
-            Kind::AccessPolicy,
-            "{targetRefs: [{kind: Gateway, name: site}], rulez: []}",
-        ),
-        (
-            Kind::TrafficPolicy,
-            "{targetRefs: [{kind: Gateway, name: site}], rateLimits: [{requests: 1}]}",
-        ),
-    ] {
-        // It reads the usual fields of the document, and ignores findings.
-        let document: Value = serde_json::from_str(&encoded(kind, spec)).expect("JSON");
-        assert_eq!(document["apiVersion"], "mesh.tombolo.io/v1alpha1");
-        let (object, _) = Object::read(kind, document).expect("a name");
-        assert_eq!(
-            (&object.spec, allowed(&object)),
-            (&json!({}), [true; 3]),
-            "{spec}"
-        );
-    }
-    let exempting = "{targetRefs: [{name: web}], rateLimits: [{requests: 1, exceptAddresses: [10.0.0.0/8]}]}";
-    assert!(encoded(Kind::TrafficPolicy, exempting).contains("v1alpha1+0.3"));
-}
-
-#[test]
 fn a_gateway_follows_its_own_namespace_before_that_of_the_edge() {
     let gateway = crate::edge::object("Gateway", "shop/door", "{gatewayClassName: tombolo}");
     let gateway = gateways(&[gateway]).remove(0);

@@ -6,7 +6,7 @@ use tombolo_traffic::{Kind, ObjectName};
 
 use crate::finding::{Finding, Severity};
 use crate::object::{Object, remove_empty};
-use crate::{compat, kinds};
+use crate::{annotations, kinds};
 
 impl Object {
     /// What sidecars get of an object with problems: an access policy with a note of them, or a [substitute](Self::is_substitute). They allow
@@ -23,7 +23,7 @@ impl Object {
             .filter(|finding| finding.severity == Severity::Problem);
         let fields: Vec<&str> = problems.map(|finding| finding.path.as_str()).collect();
         // The name of a field can contain a line break. Both encodings must give the same list.
-        object.problems = Some(compat::annotations::split_problems(&fields.join("\n")));
+        object.problems = Some(annotations::split_problems(&fields.join("\n")));
         Some(object)
     }
 

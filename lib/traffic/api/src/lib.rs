@@ -15,7 +15,7 @@
     )
 )]
 
-mod compat;
+mod annotations;
 pub mod duration;
 mod encoding;
 pub mod finding;
@@ -27,6 +27,7 @@ pub mod policies;
 pub mod read;
 pub mod schema;
 pub mod settings;
+mod stored;
 
 pub use finding::{Defect, Finding, Findings, Severity};
 pub use object::Object;

@@ -8,7 +8,7 @@ use tombolo_traffic::{Kind, ObjectName};
 
 use crate::finding::{Finding, Findings, Severity};
 use crate::object::{Object, remove_empty};
-use crate::{compat, kinds, schema};
+use crate::{annotations, kinds, schema};
 
 /// Largest name of an object (RFC 1123 subdomain).
 const NAME_MAX: usize = 253;
@@ -64,7 +64,7 @@ impl Object {
             annotations: annotations.collect(),
             ..Self::new(name, spec)
         };
-        compat::annotations::move_to_fields(&mut object);
+        annotations::move_to_fields(&mut object);
         if kind == Kind::ServiceEntry {
             gateway_labels::apply(&metadata["labels"], &mut object);
         }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 pub(crate) use self::declare::{CamelCase, HasShape, before, declare_fields};
 pub use self::forms::valid_part;
-pub(crate) use self::forms::{needs_release_3, remove_mistaken, rename_aliases};
+pub(crate) use self::forms::{remove_mistaken, rename_aliases};
 use crate::finding::{Defect, Finding, Findings, Severity};
 
 /// One field of an object.
@@ -28,8 +28,6 @@ pub struct Field {
     pub alias: Option<&'static str>,
     /// The fields to use instead of a refused one.
     alternatives: &'static [&'static str],
-    /// Whether a sidecar of a release before 0.3 would ignore the field, and so misread its object.
-    needs_release_3: bool,
     /// How much a mistake in its content matters. Unless that is a problem, the object applies without the field.
     mistakes: Severity,
 }
@@ -93,7 +91,6 @@ pub(crate) const fn applied(name: &'static str, shape: Shape) -> Field {
         wrong: &[],
         alias: None,
         alternatives: &[],
-        needs_release_3: false,
         mistakes: Severity::Problem,
     }
 }
@@ -133,15 +130,9 @@ impl Field {
         self
     }
 
-    /// For a field that an earlier release accepted with any content. An object that applied then must still apply.
+    /// For a field that stored objects have with any content. An object that has applied so far must still apply.
     pub(crate) const fn mistakes_are(mut self, severity: Severity) -> Self {
         self.mistakes = severity;
-        self
-    }
-
-    /// Hides objects with this field from sidecars of releases before 0.3.
-    pub(crate) const fn since_release_3(mut self) -> Self {
-        self.needs_release_3 = true;
         self
     }
 }

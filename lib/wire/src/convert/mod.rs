@@ -6,7 +6,6 @@
 mod addresses;
 mod calls;
 mod capacity;
-pub mod compat;
 mod drain;
 mod drill;
 mod drill_history;
@@ -25,6 +24,7 @@ mod service;
 mod settings;
 mod snapshot;
 mod steering;
+pub mod stored;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -9,7 +9,7 @@ use tombolo_clusterset::model::snapshot::{
 };
 use tombolo_clusterset::{ClusterId, EndpointSlice, Namespace, ServiceKey};
 
-use super::{InvalidField, addresses, cluster_id, compat, required, text};
+use super::{InvalidField, addresses, cluster_id, required, stored, text};
 use crate::v1;
 
 impl From<v1::Version> for Version {
@@ -187,7 +187,7 @@ impl Pending {
                     .push(Change::Upsert(export.key.clone(), Arc::new(export)));
             }
             Entry::Service(service) => {
-                let service = compat::parse_service(service).map_err(|invalid| invalid.within("service"))?;
+                let service = stored::parse_service(service).map_err(|invalid| invalid.within("service"))?;
                 self.services
                     .push(Change::Upsert(service.key.clone(), Arc::new(service)));
             }
@@ -211,7 +211,6 @@ impl Pending {
                 let object = PolicyObject {
                     created_ms: policy.created_ms,
                     document: policy.document.clone(),
-                    typed_document: policy.typed_document.clone(),
                 };
                 self.policies
                     .push(Change::Upsert(text("policy.key", &policy.key)?, Arc::new(object)));

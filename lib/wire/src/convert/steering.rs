@@ -11,7 +11,7 @@ use tombolo_clusterset::operations::drain::REPORT_INTERVALS;
 use super::{InvalidField, check_count, required};
 use crate::v1;
 
-/// Parses the settings of a cluster. Earlier releases send none.
+/// Parses the settings of a cluster. A missing message means the defaults.
 pub(super) fn steering(sent: Option<&v1::Steering>) -> Result<Steering, InvalidField> {
     let Some(sent) = sent else {
         return Ok(Steering::default());
@@ -37,7 +37,7 @@ pub fn close_after(ms: u64) -> Result<Duration, InvalidField> {
     after.ok_or_else(|| InvalidField::new("after_ms", "is more than 24 h"))
 }
 
-/// None for the default, so that messages stay as earlier releases wrote them.
+/// None for the default, which most clusters have.
 pub(super) fn steering_message(steering: Steering) -> Option<v1::Steering> {
     (steering != Steering::default()).then(|| v1::Steering {
         accepted_percent: steering.accepted_percent.into(),

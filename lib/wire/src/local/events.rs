@@ -9,7 +9,7 @@ use tombolo_clusterset::model::snapshot::{
 };
 use tombolo_clusterset::{Import, ServiceKey, Snapshot};
 
-use crate::convert::{address_lists, compat, endpoint_changes, trust_bundle};
+use crate::convert::{address_lists, endpoint_changes, trust_bundle};
 use crate::v1;
 use crate::v1::snapshot_entry::Entry;
 use crate::v1::snapshot_event::Event;
@@ -93,7 +93,6 @@ pub fn policy_event(change: &Change<String, Arc<PolicyObject>>) -> v1::SnapshotE
             key: key.clone(),
             created_ms: policy.created_ms,
             document: policy.document.clone(),
-            typed_document: policy.typed_document.clone(),
         })),
         Change::Remove(key) => delete(Key::Policy(key.clone())),
     }
@@ -118,7 +117,7 @@ pub(super) fn export_event(change: &Change<ServiceKey, Arc<LocalExport>>) -> v1:
 /// The event for a Service of this cluster.
 pub(super) fn service_event(change: &Change<ServiceKey, Arc<Import>>) -> v1::SnapshotEvent {
     match change {
-        Change::Upsert(_, service) => apply(Entry::Service(compat::service_message(service))),
+        Change::Upsert(_, service) => apply(Entry::Service(service.as_ref().into())),
         Change::Remove(key) => delete(Key::Service(key.into())),
     }
 }
@@ -145,7 +144,7 @@ pub fn events_of_service(old: Option<&Snapshot>, new: &Snapshot, key: &ServiceKe
         old.and_then(|old| old.services.get(key)),
         new.services.get(key),
         Key::Service(key.into()),
-        |service| Entry::Service(compat::service_message(service)),
+        |service| Entry::Service(service.into()),
         EndpointChanges::of_import,
     );
     [import, export, service].into_iter().flatten().collect()

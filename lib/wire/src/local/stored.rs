@@ -7,10 +7,10 @@ use tombolo_clusterset::model::snapshot::Interest;
 use tombolo_clusterset::{ClusterId, Snapshot};
 
 use super::snapshots::each_event;
-use crate::convert::{InvalidField, SnapshotBatch, compat};
+use crate::convert::{InvalidField, SnapshotBatch};
 use crate::v1;
 
-/// Encodes `snapshot` with everything in it. Each value appears once, in the form that every release reads.
+/// Encodes `snapshot` with everything in it.
 #[must_use]
 pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     let everything = Interest {
@@ -19,8 +19,7 @@ pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
         ..Interest::default()
     };
     let mut bytes = Vec::new();
-    each_event(snapshot, &everything, |mut event| {
-        compat::remove_typed_fields(&mut event);
+    each_event(snapshot, &everything, |event| {
         bytes.extend(event.encode_length_delimited_to_vec());
     });
     bytes

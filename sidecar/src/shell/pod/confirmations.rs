@@ -132,7 +132,6 @@ mod tests {
                 name,
                 Arc::new(PolicyObject {
                     created_ms: 0,
-                    typed_document: None,
                     document
                 })
             )),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tombolo_wire::v1;
+use tombolo_wire::v1::slice_change::Change;
 
 /// First addresses of the initial endpoints and of the changes.
 const UNCHANGED: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 0);
@@ -73,7 +74,24 @@ pub(super) struct Listener {
 impl Listener {
     /// Handles a received export.
     pub(super) fn on_export(&mut self, export: &v1::Export) {
-        for endpoint in export.slices.iter().flat_map(|slice| &slice.endpoints) {
+        for slice in &export.slices {
+            self.on_endpoints(&slice.endpoints);
+        }
+    }
+
+    /// Handles the received changes of an export.
+    pub(super) fn on_changes(&mut self, changes: &v1::EndpointChanges) {
+        for slice in &changes.slices {
+            match &slice.change {
+                Some(Change::Whole(slice)) => self.on_endpoints(&slice.endpoints),
+                Some(Change::Endpoints(endpoints)) => self.on_endpoints(&endpoints.changed),
+                Some(Change::Removed(_)) | None => {}
+            }
+        }
+    }
+
+    fn on_endpoints(&mut self, endpoints: &[v1::Endpoint]) {
+        for endpoint in endpoints {
             if let Some(change) = change_of(&endpoint.address)
                 && self.known.insert(change)
             {

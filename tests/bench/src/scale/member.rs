@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
@@ -122,7 +123,7 @@ impl Member {
             incarnation,
             revision,
             confinements: true,
-            endpoint_changes: false,
+            endpoint_changes: true,
         };
         let events = client.watch(request).await?.into_inner();
         tasks.spawn(follow(events, self.position.clone(), self.listens.clone()));
@@ -257,6 +258,11 @@ async fn follow(
                     && let Some(export) = record.export
                 {
                     listener.on_export(&export);
+                }
+            }
+            Event::Endpoints(endpoints) if change_times.is_some() => {
+                for changes in endpoints.changes {
+                    listener.on_changes(&v1::EndpointChanges::decode(changes)?);
                 }
             }
             Event::InitDone(progress) | Event::Progress(progress) => {

@@ -79,8 +79,9 @@ impl Stage {
     }
 
     /// Runs the processes of `cluster` from the release in `TOMBOLO_EARLIER_BIN`, until the result is dropped.
-    pub(crate) fn run_earlier_release(&self, cluster: &str) -> [Running; 3] {
-        let binary = env::var_os("TOMBOLO_EARLIER_BIN").expect("TOMBOLO_EARLIER_BIN is an earlier `tombolo`");
+    pub(crate) fn run_last_release(&self, cluster: &str) -> [Running; 3] {
+        let binary = env::var_os("TOMBOLO_EARLIER_BIN")
+            .expect("TOMBOLO_EARLIER_BIN is the `tombolo` of the last release");
         let data_dir = self.clusterset.data_dir().join("clusters").join(cluster);
 
         ["agent", "gateway", "sidecar"].map(|role| {
@@ -88,7 +89,7 @@ impl Stage {
                 .kill(cluster, Some(role), Duration::from_secs(300));
             let mut command = isolated(&binary);
             command.args([role, "--config"]);
-            command.arg(self.clusterset.earlier_config(cluster));
+            command.arg(self.clusterset.clusters().join(cluster).join("cluster.toml"));
             Running::start(command.env("TOMBOLO_CLUSTER_DATA_DIR", &data_dir))
         })
     }

@@ -80,10 +80,6 @@ fn run(input: &[u8]) {
     for object in objects.iter().filter(|object| object.is_for_edge()) {
         let decoded = Object::decode(&object.encode(), object.created_ms).expect("it can be read");
         assert_eq!(
-            Object::from_snapshot(&object.to_snapshot()).as_ref(),
-            Some(&decoded)
-        );
-        assert_eq!(
             (&decoded.name, &decoded.spec["targetRefs"]),
             (&object.name, &object.spec["targetRefs"])
         );

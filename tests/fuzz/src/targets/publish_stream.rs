@@ -119,7 +119,7 @@ impl Agent {
         Self {
             here: here.clone(),
             epoch,
-            stream: PublishStream::new(&state, here.clone(), epoch, state.applied),
+            stream: PublishStream::new(here.clone(), epoch, state.applied),
             effects: Vec::new(),
             state,
             unfiltered,

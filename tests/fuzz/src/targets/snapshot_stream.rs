@@ -245,7 +245,7 @@ impl Maps {
                     .extend(import.map(|import| (import.key.clone(), import)));
             }
             Entry::Service(service) => {
-                let service = tombolo_wire::convert::compat::parse_service(service).ok();
+                let service = tombolo_wire::convert::stored::parse_service(service).ok();
                 self.services
                     .extend(service.map(|service| (service.key.clone(), service)));
             }
@@ -269,7 +269,6 @@ impl Maps {
                 let object = PolicyObject {
                     created_ms: policy.created_ms,
                     document: policy.document.clone(),
-                    typed_document: policy.typed_document.clone(),
                 };
                 self.policies.insert(policy.key.clone(), object);
             }

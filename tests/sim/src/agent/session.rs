@@ -18,9 +18,6 @@ use crate::environment::{Environment, Fact};
 use crate::mutant::Mutant;
 use crate::net::{Frame, Node};
 
-/// This agent asks for whole exports, like one of an earlier release.
-const EARLIER_AGENT: usize = 1;
-
 /// The share of changes whose digest is damaged, so that the agent must get the whole export.
 const DAMAGED_CHANGES: f64 = 0.1;
 
@@ -60,7 +57,7 @@ impl Agent {
             incarnation,
             revision,
             confinements: true,
-            endpoint_changes: self.number != EARLIER_AGENT,
+            endpoint_changes: true,
         };
         env.net
             .send_frame(env.now, conn, here, Frame::WatchRequest(watch.encode_to_vec()));

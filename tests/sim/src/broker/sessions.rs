@@ -14,9 +14,6 @@ use crate::net::{Frame, Node};
 use crate::publishing::{Stream, StreamEnd};
 use crate::watching::{Watcher, next_events};
 
-/// This broker sends only whole exports, like one of an earlier release.
-const EARLIER_BROKER: u64 = 2;
-
 impl Broker {
     /// Handles a frame from an agent. `joined` is the log index of the join that issued its certificate.
     pub fn handle_frame(
@@ -67,7 +64,6 @@ impl Broker {
                     session.watcher = Some(Watcher {
                         at: (request.incarnation, request.revision),
                         is_new: true,
-                        takes_changes: request.endpoint_changes && self.id != EARLIER_BROKER,
                         joined,
                     });
                     session.last_progress.1 = Duration::ZERO;

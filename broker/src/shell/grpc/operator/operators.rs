@@ -2,7 +2,7 @@
 
 use tombolo_trust::OperatorName;
 use tombolo_wire::v1;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::OperatorService;
 use crate::command::Command;
@@ -32,19 +32,6 @@ impl OperatorService {
         Ok(issued)
     }
 
-    /// Records the operator that `IssueCertificate` is about to certify. A group with an older broker cannot record it. It still gets its
-    /// certificate, unless its access should be limited.
-    pub(super) async fn record_if_operator(&self, subject: &str) -> Result<(), Status> {
-        let Some(name) = subject.strip_prefix("operator/").map(parse).transpose()? else {
-            return Ok(());
-        };
-        let has_full_access = !name.is_read_only();
-        match self.broker.decide(Command::AddOperator { name }).await {
-            Err(status) if status.code() == Code::FailedPrecondition && has_full_access => Ok(()),
-            recorded => recorded.map(drop),
-        }
-    }
-
     /// The recorded operators, the first one and the caller.
     pub(super) fn list(&self, caller: OperatorName) -> Result<v1::ListOperatorsReply, Status> {
         let mut all = self.broker.read(|state| state.operators.clone());
@@ -63,7 +50,7 @@ impl OperatorService {
 
     pub(super) async fn revoke(&self, by: OperatorName, name: &str) -> Result<v1::Committed, Status> {
         // The brokers' chart needs this operator. Its disk also has the root key, so a revocation alone would protect nothing.
-        // A release before 0.7 may have given its name to a person.
+        // A stored state may list a person with its name.
         let revoked = parse(name)?;
         let is_listed = self.broker.read(|state| state.operators.contains_key(&revoked));
         if let Some(id) = revoked.broker().filter(|_| !is_listed) {

@@ -3,8 +3,7 @@
 
 use std::path::PathBuf;
 
-use k8s_openapi::api::core::v1::{Namespace, Secret};
-use kube::api::{Patch, PatchParams};
+use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client, ResourceExt};
 use tokio::time::{Instant, timeout};
 use tombolo_daemon::seam::Seams;
@@ -12,7 +11,7 @@ use tombolo_discovery::Config;
 use tombolo_discovery::shell::known_brokers::{COPY_REPORT_INTERVAL, report_waiting_copy};
 
 use super::{Files, IdentityError, IdentityFiles, REQUEST_TIMEOUT};
-use crate::api::well_known::{BOUND_TO, IDENTIFYING_NAMESPACE, IDENTITY_SECRET};
+use crate::api::well_known::IDENTIFYING_NAMESPACE;
 
 /// The folder in the data directory where a copy keeps the member's identity. No role reads it there.
 const COPY_DIR: &str = "copy";
@@ -24,24 +23,6 @@ pub(super) async fn cluster_uid(client: &Client) -> Result<String, String> {
 
     match timeout(REQUEST_TIMEOUT, namespaces.get_metadata(IDENTIFYING_NAMESPACE)).await {
         Ok(Ok(namespace)) => namespace.uid().ok_or_else(|| failed("it has no UID".to_owned())),
-        Ok(Err(error)) => Err(failed(error.to_string())),
-        Err(_) => Err(failed("the API server does not answer".to_owned())),
-    }
-}
-
-/// Binds a Secret of an earlier release to the cluster `uid`.
-pub(super) async fn bind(secrets: &Api<Secret>, uid: &str) -> Result<(), String> {
-    let patch = Patch::Merge(serde_json::json!({ "metadata": { "annotations": { BOUND_TO: uid } } }));
-    let failed = |reason: String| format!("cannot write the Secret {IDENTITY_SECRET}: {reason}");
-    let parameters = PatchParams::default();
-
-    match timeout(
-        REQUEST_TIMEOUT,
-        secrets.patch(IDENTITY_SECRET, &parameters, &patch),
-    )
-    .await
-    {
-        Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(failed(error.to_string())),
         Err(_) => Err(failed("the API server does not answer".to_owned())),
     }

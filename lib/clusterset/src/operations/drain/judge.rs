@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Drain, Rules, compat, millis};
+use super::{Drain, Rules, millis, stored};
 use crate::balance::select::SHARE_ALL;
 use crate::model::call_result::CallClass;
 use crate::model::name::ServiceKey;
@@ -45,7 +45,7 @@ pub(super) fn harm<'a>(
 
         let outcomes = match rules {
             _ if is_unknown => None,
-            Rules::Failures => compat::harm(service, step.baseline, step.current, step.budgets.errors),
+            Rules::Failures => stored::harm(service, step.baseline, step.current, step.budgets.errors),
             Rules::AllAnswers => evidence::harm(service, step.baseline, step.current, step.budgets.errors),
             Rules::MovedCalls | Rules::PublicCalls | Rules::LostPublicCalls => step
                 .harm_to_service(service)

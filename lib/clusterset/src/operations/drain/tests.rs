@@ -124,7 +124,7 @@ fn public_calls_that_reach_no_cluster_roll_back() {
 }
 
 #[test]
-fn the_judge_of_an_earlier_release_keeps_its_results() {
+fn the_judge_of_a_stored_drain_keeps_its_results() {
     let mut earlier = drain(100, &[50]);
     earlier.schedule.rules = Rules::Failures;
 

@@ -188,7 +188,7 @@ impl DrillRecord {
     /// Why it is no proof. Empty if it is one.
     #[must_use]
     pub fn why(&self) -> &str {
-        let unjudged = "it still runs, or its command has ended early or is older than release 0.7";
+        let unjudged = "it still runs, or its command has ended early";
         self.result.as_ref().map_or(unjudged, |result| &result.why)
     }
 

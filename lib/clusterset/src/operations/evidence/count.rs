@@ -3,7 +3,7 @@
 use super::Latency;
 use crate::model::call_result::CallClass;
 
-/// Some calls. Releases before 0.4 count only `calls`, `failures` and `kept`.
+/// Some calls.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Count {
     /// Requests and connections.
@@ -26,7 +26,7 @@ pub struct Count {
     pub kept: u64,
     /// How many it should have served if all its endpoints worked, in parts per 10,000.
     pub due: u64,
-    /// Releases before 0.5 do not measure it.
+    /// The latency of the successful calls.
     pub latency: Latency,
 }
 

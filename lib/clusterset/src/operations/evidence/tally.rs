@@ -35,7 +35,7 @@ pub struct Tally {
     pub services: BTreeMap<ServiceKey, Count>,
     /// The same for each serving cluster.
     pub servers: BTreeMap<ServiceKey, BTreeMap<ClusterId, Count>>,
-    /// The same for each calling workload. Releases before 0.5 do not count them.
+    /// The same for each calling workload.
     pub callers: BTreeMap<(ServiceKey, Arc<str>), CallerCount>,
     /// The time that the counts cover; 0 if it is not known. Only the judge sets it.
     pub elapsed_ms: u64,

@@ -22,8 +22,6 @@ pub struct ScaledService {
     pub request: Result<Request, RequestError>,
     /// The export, with its current endpoints.
     pub own: Arc<Export>,
-    /// Whether the brokers have it without a capacity.
-    pub lacks_capacity: bool,
     /// The exports of the other clusters.
     pub others: Vec<Arc<ExportRecord>>,
     /// The clusters that may call each restricted export.

@@ -52,7 +52,6 @@ impl Stage {
                     range,
                 }),
                 own: Arc::new(sized("home", replicas, None).export),
-                lacks_capacity: false,
                 others: vec![Arc::new(sized("east", 6, Some(30)))],
                 importers: BTreeMap::new(),
             },

@@ -56,7 +56,7 @@ declare_fields! {
         traffic_policy: Option<Policy>,
         subsets: Vec<SubsetSpec>,
         export_to: Vec<String>,
-        workload_selector: Option<Selector> => since_release_3(),
+        workload_selector: Option<Selector>,
     }
 
     #[derive(Default)]

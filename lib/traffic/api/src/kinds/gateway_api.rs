@@ -54,7 +54,7 @@ declare_fields! {
         kind: String,
         namespace: Option<String> = Shape::Name,
         name: String = Shape::Name,
-        section_name: Option<String> = Shape::Name => since_release_3(),
+        section_name: Option<String> = Shape::Name,
         port: Option<u16>,
     }
 }

@@ -152,7 +152,7 @@ declare_fields! {
         burst: Option<u32>,
         scope: Option<String> = Shape::Word(&["Sidecar", "Service"]),
         by: Vec<KeySpec>,
-        except_addresses: Vec<String> => since_release_3(),
+        except_addresses: Vec<String>,
     }
 
     struct KeySpec {

@@ -159,7 +159,7 @@ mod tests {
     declare_fields! {
         struct Retries {
             - port: u16,
-            max_5xx_errors: Vec<u32> => not(&["errors"]).since_release_3(),
+            max_5xx_errors: Vec<u32> => not(&["errors"]),
             + ignored("jitter", "it is always on"),
             kind as "type": String = Shape::Name,
         }
@@ -168,9 +168,7 @@ mod tests {
     #[test]
     fn the_struct_reads_the_names_of_its_table() {
         let table = [
-            applied("max5xxErrors", Shape::Counts)
-                .not(&["errors"])
-                .since_release_3(),
+            applied("max5xxErrors", Shape::Counts).not(&["errors"]),
             ignored("jitter", "it is always on"),
             applied("type", Shape::Name),
         ];

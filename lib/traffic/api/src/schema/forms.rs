@@ -69,21 +69,6 @@ pub(crate) fn remove_mistaken(value: &mut Value, fields: &[Field]) {
     });
 }
 
-/// Whether `value` has a field that sidecars of a release before 0.3 would misread.
-pub(crate) fn needs_release_3(value: &Value, fields: &[Field]) -> bool {
-    fields
-        .iter()
-        .any(|field| match (value.get(field.name), field.shape) {
-            (None, _) => false,
-            _ if field.needs_release_3 => true,
-            (Some(inner), Shape::One(fields)) => needs_release_3(inner, fields),
-            (Some(Value::Array(items)), Shape::Many(fields)) => {
-                items.iter().any(|item| needs_release_3(item, fields))
-            }
-            _ => false,
-        })
-}
-
 /// The objects in a field of `shape`, and their fields. None if it contains something else.
 fn objects(value: &mut Value, shape: Shape) -> Option<(Vec<&mut Value>, &'static [Field])> {
     match (shape, value) {

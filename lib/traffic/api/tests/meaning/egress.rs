@@ -124,20 +124,6 @@ fn only_entries_of_the_namespace_of_the_policy_or_the_system_count() {
 }
 
 #[test]
-fn an_earlier_sidecar_reads_the_rest_of_a_policy() {
-    let rest = json!({ "mtls": "Strict", "action": "Deny", "rules": [{ "ports": [80] }] });
-    let mut spec = rest.clone();
-    spec["egress"] = "Registered".into();
-    let (object, _) = read(AccessPolicy, "a", &spec);
-    let document: Value = serde_json::from_str(&object.encode()).unwrap();
-    assert_eq!(
-        (&document["apiVersion"], &document["spec"]),
-        (&json!("mesh.tombolo.io/v1alpha1"), &rest)
-    );
-    assert_eq!(Object::decode(&object.encode(), 0), Some(object));
-}
-
-#[test]
 fn a_restriction_of_a_sidecar_that_is_lost_is_reported() {
     let closed = json!({ "mode": "REGISTRY_ONLY" });
     for (spec, unmet) in [

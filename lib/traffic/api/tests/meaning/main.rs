@@ -4,7 +4,6 @@
 mod access;
 mod balancing;
 mod claims;
-mod compat;
 mod connections;
 mod decide;
 mod egress;
@@ -16,6 +15,7 @@ mod mistakes;
 mod mtls;
 mod server;
 mod settings;
+mod stored;
 mod telemetry;
 mod telemetry_policy;
 mod token;

@@ -562,17 +562,6 @@ fn a_restriction_in_the_wrong_place_or_with_a_missed_target_still_holds() {
     }
 }
 
-#[test]
-fn an_earlier_sidecar_skips_a_substitute() {
-    let substitute = SAMPLES[2]
-        .objects(&[&Mistake::UnknownField(String::new())])
-        .remove(0);
-    assert!(
-        substitute.encode().contains(r#""networking.istio.io/v1+0.4""#),
-        "{substitute:?}"
-    );
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 

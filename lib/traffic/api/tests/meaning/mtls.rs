@@ -69,13 +69,10 @@ fn a_pod_without_a_service_is_selected_by_its_own_labels() {
 }
 
 #[test]
-fn earlier_sidecars_read_end_to_end_as_strict() {
+fn end_to_end_is_a_mode() {
     let policy = object(Kind::AccessPolicy, "shop", json!({ "mtls": "EndToEnd" }));
-    let document: Value = serde_json::from_str(&policy.encode()).unwrap();
-    assert_eq!(document["spec"], json!({ "mtls": "Strict" }));
-    let decoded = Object::decode(&policy.encode(), 0).unwrap();
-    assert_eq!(decoded, policy);
-    check(&[decoded], 80, MtlsMode::EndToEnd);
+    let received = Object::decode(&policy.encode(), 0).unwrap();
+    check(&[received], 80, MtlsMode::EndToEnd);
 }
 
 #[test]

@@ -31,9 +31,7 @@ pub(crate) fn object(kind: Kind, name: &str, spec: &Value) -> Object {
     let (object, findings) = read(kind, name, spec);
     assert!(!findings.has_problems(), "{spec}: {findings:?}");
 
-    let received = Object::from_snapshot(&object.to_snapshot());
-    assert_eq!(received, Object::decode(&object.encode(), 0));
-    received.unwrap()
+    Object::from_snapshot(&object.to_snapshot()).unwrap()
 }
 
 /// `base` with the fields of `more`.

@@ -20,8 +20,8 @@ pub(super) struct Follower {
     brokers: BTreeMap<u64, BrokerAddresses>,
 }
 
-/// The observed state of a member: view, join index, trust revision, epoch, and whether it has published.
-type ObservedMember = (ClusterView, u64, u64, u64, bool);
+/// The observed state of a member: view, join index, trust revision and epoch.
+type ObservedMember = (ClusterView, u64, u64, u64);
 
 impl Follower {
     pub(super) fn take(&mut self, changed: &[EntryKey], state: &State) {
@@ -93,7 +93,6 @@ fn observed(member: &Member) -> ObservedMember {
         member.joined,
         member.trust_acked,
         member.publish_epoch,
-        member.published_epoch == member.publish_epoch,
     )
 }
 

@@ -56,7 +56,6 @@ fn any_snapshot() -> impl Strategy<Value = Snapshot> {
             for (n, variant) in policies {
                 let policy = crate::model::snapshot::PolicyObject {
                     created_ms: variant.into(),
-                    typed_document: None,
                     document: String::new(),
                 };
                 snapshot

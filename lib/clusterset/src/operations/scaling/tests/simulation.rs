@@ -119,7 +119,6 @@ impl Run {
                 range: one.pods.range,
             }),
             own: Arc::new(record.export.clone()),
-            lacks_capacity: false,
             others,
             importers: BTreeMap::new(),
         };

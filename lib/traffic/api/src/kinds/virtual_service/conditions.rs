@@ -29,7 +29,7 @@ declare_fields! {
         ignore_uri_case: bool,
         gateways: Vec<String>,
         source_namespace: Option<String> = Shape::Name,
-        source_labels: BTreeMap<String, String> => since_release_3(),
+        source_labels: BTreeMap<String, String>,
         + ignored("statPrefix", "metrics have the name of the service"),
     }
 

@@ -22,9 +22,8 @@ declare_fields! {
         uri: String,
         authority: Option<String> = Shape::Name,
         port: Option<u16>,
-        derive_port: Option<String> = Shape::Word(&["FROM_PROTOCOL_DEFAULT", "FROM_REQUEST_PORT"])
-            => since_release_3(),
-        prefix_rewrite: Option<String> = Shape::Name => or("prefix_rewrite").since_release_3(),
+        derive_port: Option<String> = Shape::Word(&["FROM_PROTOCOL_DEFAULT", "FROM_REQUEST_PORT"]),
+        prefix_rewrite: Option<String> = Shape::Name => or("prefix_rewrite"),
         scheme: Option<String> = Shape::Word(&["http", "https"]),
         redirect_code: u16,
     }
@@ -48,7 +47,7 @@ declare_fields! {
     pub(super) struct RewriteSpec {
         uri: String,
         authority: Option<String> = Shape::Name,
-        uri_regex_rewrite: Option<RegexRewrite> => since_release_3(),
+        uri_regex_rewrite: Option<RegexRewrite>,
     }
 
     #[derive(Default)]

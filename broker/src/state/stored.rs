@@ -1,4 +1,4 @@
-//! The guard of drills in the log entries of releases before 0.4. Later brokers ask [`State::check_drill`], and propose with `force`.
+//! The guard of drills for the replay of logs from before 0.4. A broker now asks [`State::check_drill`], and proposes with `force`.
 
 use tombolo_clusterset::{ClusterId, Drill, DrillKind, Lease, Readiness, ServiceKey};
 

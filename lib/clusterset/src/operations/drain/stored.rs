@@ -1,9 +1,9 @@
-//! What drains need in a group with a broker of an earlier release, so that all brokers agree.
+//! The judge of 0.3. A replay of its log must end each drain as that release did.
 
 use crate::balance::select::SHARE_ALL;
 use crate::model::name::ServiceKey;
 use crate::model::share::Share;
-use crate::operations::evidence::{CALLS_MIN, Count, Latency, Tally};
+use crate::operations::evidence::{CALLS_MIN, Tally};
 
 /// A count may differ from its expected value by this many standard deviations.
 const DEVIATIONS: u128 = 3;
@@ -27,34 +27,4 @@ pub(super) fn harm(service: &ServiceKey, before: &Tally, now: &Tally, budget: Sh
             now.failures, now.calls, before.failures, before.calls
         )
     })
-}
-
-/// Removes the counts that release 0.3 does not know.
-pub fn reduce(tally: &mut Tally) {
-    tally.servers.clear();
-
-    for count in tally.services.values_mut().chain([&mut tally.total]) {
-        *count = Count {
-            calls: count.calls,
-            failures: count.failures,
-            kept: count.kept,
-            ..Count::default()
-        };
-    }
-}
-
-/// Removes the counts that release 0.4 does not know.
-pub fn remove_callers_and_latency(tally: &mut Tally) {
-    tally.callers.clear();
-
-    let servers = tally
-        .servers
-        .values_mut()
-        .flat_map(|servers| servers.values_mut());
-    for count in servers
-        .chain(tally.services.values_mut())
-        .chain([&mut tally.total])
-    {
-        count.latency = Latency::default();
-    }
 }

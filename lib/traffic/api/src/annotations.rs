@@ -19,7 +19,7 @@ const EGRESS_GATEWAY: &str = "mesh.tombolo.io/egress-gateway";
 const WAYPOINT: &str = "mesh.tombolo.io/waypoint";
 
 /// The annotations of `object`, and those for its fields.
-pub(super) fn with_fields(object: &Object) -> BTreeMap<String, String> {
+pub(crate) fn with_fields(object: &Object) -> BTreeMap<String, String> {
     let mut annotations = object.annotations.clone();
 
     if let Some(problems) = &object.problems {
@@ -38,7 +38,7 @@ pub(super) fn with_fields(object: &Object) -> BTreeMap<String, String> {
     annotations
 }
 
-/// Moves these annotations to their fields. That includes those of users, because earlier releases obey them.
+/// Moves these annotations to their fields. That includes those of users, because a proxy cannot tell them from the agent's.
 pub(crate) fn move_to_fields(object: &mut Object) {
     let annotations = &mut object.annotations;
     object.problems = annotations.remove(PROBLEMS).as_deref().map(split_problems);
