@@ -26,6 +26,8 @@ pub const TOKEN_RETENTION: Duration = Duration::from_secs(24 * 3600);
 pub const GRANTS_MAX: usize = 20_000;
 /// Grants for all exporters: two for each service, because a grant outlasts its service.
 pub const SERVICE_GRANTS_MAX: usize = 20_000;
+/// Encoded size of all settings, bytes. Each `apply` reads all of them. 10,000 services with ten importers each need a third of it.
+pub const SETTINGS_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// Clusters that settings have named, members or not.
 pub const DECLARED_CLUSTERS_MAX: usize = 1_000;
 /// Join hashes that were ever applied. Each cluster can be rebuilt 400 times. A hash takes 8 bytes of the state.

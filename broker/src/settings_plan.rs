@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use prost::Message;
 use tombolo_clusterset::model::settings::{Change, Setting, Settings};
 use tombolo_clusterset::{ClusterId, ServiceKey};
+use tombolo_wire::convert::setting_messages;
 use tombolo_wire::v1;
 
 use crate::command::{Batch, Command};
+use crate::limits::SETTINGS_MAX_BYTES;
 use crate::state::{Refusal, State, apply};
 use crate::watch_events::export_key;
 
@@ -21,7 +24,9 @@ const NAMES_LISTED: usize = 10;
 pub struct SettingsPlan {
     /// The settings that get another value.
     pub changes: Vec<Change>,
-    /// What goes into the log. It is empty if the state already has the settings.
+    /// What goes into the log: all wanted settings, or none if the state already has them.
+    ///
+    /// The changes alone would not do. Another request can reach the log first, and the result would then mix both.
     pub to_write: Settings,
     /// The effects, for the operator.
     pub reply: v1::ApplyReply,
@@ -33,20 +38,22 @@ impl SettingsPlan {
     /// # Errors
     /// The reason for which the state machine would refuse them.
     pub fn new(before: &State, wanted: &Settings, unix_ms: u64) -> Result<Self, Refusal> {
-        let changes = wanted.changes(&before.settings());
+        let current = before.settings();
+        let changes = wanted.changes(&current);
         let is_undeclared =
-            |setting: &&Setting| matches!(setting, Setting::Cluster(id) if !before.declared.contains_key(id));
-        let changed = changes.iter().map(|change| &change.new);
-        let to_write: Settings = changed
-            .chain(wanted.iter().filter(is_undeclared))
-            .cloned()
-            .collect();
+            |setting: &Setting| matches!(setting, Setting::Cluster(id) if !before.declared.contains_key(id));
+        let to_write = if changes.is_empty() && !wanted.iter().any(is_undeclared) {
+            Settings::default()
+        } else {
+            wanted.clone()
+        };
 
         let mut after = before.clone();
         let commands = vec![Command::Apply(to_write.clone())];
         for verdict in apply(&mut after, before.applied + 1, Batch { unix_ms, commands }).verdicts {
             verdict?;
         }
+        check_size(&current, &after.settings())?;
 
         let mut reply = v1::ApplyReply {
             warnings: hash_warnings(before, &after, wanted),
@@ -62,6 +69,20 @@ impl SettingsPlan {
             reply,
         })
     }
+}
+
+/// Refuses settings that grow beyond their limit. Stored settings may be above it, and can then still shrink.
+fn check_size(before: &Settings, after: &Settings) -> Result<(), Refusal> {
+    let bytes = |settings| {
+        let messages = setting_messages(settings);
+        messages.iter().map(Message::encoded_len).sum::<usize>()
+    };
+
+    let after = bytes(after);
+    if after > SETTINGS_MAX_BYTES && after > bytes(before) {
+        return Err(Refusal::SettingsTooLarge { bytes: after });
+    }
+    Ok(())
 }
 
 /// Warns of each join hash that no longer works, and of each new hash that lets another cluster replace a member.

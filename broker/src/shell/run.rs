@@ -224,7 +224,8 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         .add_service(limited!(membership, MEMBERSHIP_MESSAGE_MAX_BYTES))
         .add_service(certified(limited!(sync)))
         .add_service(certified(limited!(drains)))
-        .add_service(certified(limited!(operator)));
+        // The state limits the replies to operators. Stored settings can be larger than a request.
+        .add_service(certified(operator.max_decoding_message_size(MESSAGE_MAX_BYTES)));
     let drain = shutdown.clone();
     tasks.essential("api", async move {
         Ok(services

@@ -144,6 +144,11 @@ pub enum Refusal {
     TooManyGrants,
     #[error("more than {most} services would have a grant for all exporters; lift some with `importers: all`", most = limits::SERVICE_GRANTS_MAX)]
     TooManyServiceGrants,
+    #[error(
+        "all settings together would take {bytes} bytes, and at most {most} are allowed; replace long lists of importers by `confineBy`, or lift some with `importers: all`",
+        most = limits::SETTINGS_MAX_BYTES
+    )]
+    SettingsTooLarge { bytes: usize },
     #[error("{most} namespaces are reserved, the maximum; clear some", most = limits::RESERVATIONS_MAX)]
     TooManyReservations,
     #[error("the reservation of namespace {0} names no cluster; name one, or clear it")]
@@ -354,6 +359,7 @@ impl Refusal {
             | Self::TooManyBytes { .. }
             | Self::TooManyGrants
             | Self::TooManyServiceGrants
+            | Self::SettingsTooLarge { .. }
             | Self::TooManyJoinHashes
             | Self::TooManyDeclaredClusters
             | Self::TooManyLabels(_)

@@ -107,7 +107,8 @@ impl State {
 }
 
 impl Entry<'_> {
-    /// Each pass over all exports comes once at the end. Otherwise a large file would take quadratic time.
+    /// Each pass over all exports comes once at the end. Otherwise a large file would take quadratic time. A setting that keeps its
+    /// value causes no work for members.
     pub(super) fn apply_settings(&mut self, settings: &Settings) -> Verdict {
         self.state.check_settings(settings)?;
         let mut confined = BTreeSet::<Namespace>::new();
@@ -117,26 +118,29 @@ impl Entry<'_> {
         for setting in settings.iter() {
             match setting.clone() {
                 Setting::Cluster(id) => self.change_cluster(id, |_| {}),
-                Setting::Labels(id, labels) => {
-                    has_labels = true;
-                    self.change_cluster(id, |cluster| cluster.labels = labels);
-                }
+                Setting::Labels(id, labels) => self.change_cluster(id, |cluster| {
+                    has_labels |= cluster.labels != labels;
+                    cluster.labels = labels;
+                }),
                 Setting::Weight(id, weight) => self.change_cluster(id, |cluster| cluster.weight = weight),
                 Setting::Cost(id, cost) => self.change_cluster(id, |cluster| cluster.cost = cost),
                 Setting::JoinHash(id, hash) => self.set_join_hash(&id, hash),
                 Setting::Exporters(namespace, clusters) => {
-                    has_reservations = true;
-                    set(&mut self.state.grants.reserved, namespace.clone(), clusters);
-                    self.changed.insert(EntryKey::Reservation(namespace));
+                    if set(&mut self.state.grants.reserved, &namespace, clusters) {
+                        has_reservations = true;
+                        self.changed.insert(EntryKey::Reservation(namespace));
+                    }
                 }
                 Setting::ConfineBy(namespace, label) => {
-                    set(&mut self.state.confined, namespace.clone(), label);
-                    confined.insert(namespace.clone());
-                    self.changed.insert(EntryKey::Confinement(namespace));
+                    if set(&mut self.state.confined, &namespace, label) {
+                        confined.insert(namespace.clone());
+                        self.changed.insert(EntryKey::Confinement(namespace));
+                    }
                 }
                 Setting::Importers(service, clusters) => {
-                    set(&mut self.state.service_grants, service.clone(), clusters);
-                    self.changed.insert(EntryKey::ServiceGrant(service));
+                    if set(&mut self.state.service_grants, &service, clusters) {
+                        self.changed.insert(EntryKey::ServiceGrant(service));
+                    }
                 }
             }
         }
@@ -182,9 +186,15 @@ fn recount<K: Ord, V>(count: &mut usize, map: &BTreeMap<K, V>, key: &K, is_prese
     *count = *count + usize::from(is_present) - usize::from(map.contains_key(key));
 }
 
-fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+/// Sets or removes `key`. Returns whether `map` has changed.
+fn set<K: Ord + Clone, V: PartialEq>(map: &mut BTreeMap<K, V>, key: &K, value: Option<V>) -> bool {
+    if map.get(key) == value.as_ref() {
+        return false;
+    }
+
     match value {
-        Some(value) => map.insert(key, value),
-        None => map.remove(&key),
+        Some(value) => map.insert(key.clone(), value),
+        None => map.remove(key),
     };
+    true
 }

@@ -322,6 +322,76 @@ fn a_plan_names_what_ends_and_is_empty_the_second_time() {
 }
 
 #[test]
+fn two_plans_for_one_state_end_with_the_settings_of_the_second() {
+    let file = |west: u32, importer: &str| {
+        Settings::from_iter([
+            Setting::Weight(cluster("west"), west),
+            grant("shop/cart", &[importer]),
+        ])
+    };
+    let mut log = Log::busy();
+    log.done(Command::Apply(file(100, "east")));
+
+    let files = [file(20, "east"), file(100, "north")];
+    let plans = files
+        .each_ref()
+        .map(|file| SettingsPlan::new(&log.state, file, log.now).unwrap());
+    for plan in plans {
+        log.done(Command::Apply(plan.to_write));
+    }
+
+    assert_eq!(files[1].changes(&log.state.settings()), []);
+}
+
+#[test]
+fn members_notice_only_the_settings_that_change() {
+    let file = |weight| {
+        command([
+            label("west", "eu"),
+            Setting::Weight(cluster("east"), weight),
+            Setting::Exporters(shop(), Some(ids(&["west", "east", "north"]))),
+            Setting::ConfineBy(shop(), Some("law".to_owned())),
+            grant("shop/cart", &["east"]),
+        ])
+    };
+    let mut log = Log::busy();
+    log.done(file(1));
+    let resync = log.state.members[&cluster("west")].resync;
+
+    let batch = Batch {
+        unix_ms: log.now,
+        commands: vec![file(2)],
+    };
+    let result = apply(&mut log.state, log.index + 1, batch);
+
+    assert_eq!(result.changed, [EntryKey::Member(cluster("east"))]);
+    assert_eq!(log.state.members[&cluster("west")].resync, resync);
+}
+
+#[test]
+fn settings_cannot_grow_beyond_their_limit_but_can_always_shrink() {
+    let importers: BTreeSet<_> = (0..200).map(|number| cluster(&format!("{number:060}"))).collect();
+    let grants = |numbers: std::ops::Range<usize>| -> Settings {
+        let keys = numbers.map(|number| service(&format!("shop/s{number}")));
+        keys.map(|key| Setting::Importers(key, Some(importers.clone())))
+            .collect()
+    };
+    let plan = |log: &Log, wanted: &Settings| SettingsPlan::new(&log.state, wanted, log.now).map(drop);
+    let mut log = Log::busy();
+    log.done(Command::Apply(grants(0..600)));
+
+    assert_eq!(plan(&log, &grants(600..650)), Ok(()));
+    assert!(matches!(
+        plan(&log, &grants(600..700)),
+        Err(Refusal::SettingsTooLarge { .. })
+    ));
+
+    log.done(Command::Apply(grants(600..700)));
+    let lifted = Settings::from_iter([Setting::Importers(service("shop/s0"), None)]);
+    assert_eq!(plan(&log, &lifted), Ok(()));
+}
+
+#[test]
 fn the_operator_of_a_broker_ends_with_that_broker() {
     let mut log = Log::with_clusterset();
     log.done(Command::AddBroker {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use prost::Message as _;
-use tombolo_broker::limits::BATCH_MAX_BYTES;
+use tombolo_broker::limits::{BATCH_MAX_BYTES, SNAPSHOT_MAX_BYTES};
 use tombolo_clusterset::model::settings::Settings;
 use tombolo_wire::convert::{setting_messages, settings};
 use tombolo_wire::v1;
@@ -23,6 +23,8 @@ pub(crate) struct CurrentSettings {
 pub(crate) async fn current_settings(
     client: &mut OperatorClient<Channel>,
 ) -> Result<CurrentSettings, Status> {
+    // Stored settings can be above their limit, and only an `apply` can shrink them.
+    let mut client = client.clone().max_decoding_message_size(SNAPSHOT_MAX_BYTES);
     let reply = client.get_settings(v1::GetSettingsRequest {}).await?.into_inner();
     let settings = settings(&reply.settings).map_err(|invalid| {
         Status::internal(format!(
