@@ -146,6 +146,10 @@ spec:
                       minimum: 0.0
                       type: integer
                     type: array
+                  methods:
+                    items:
+                      type: string
+                    type: array
                   "on":
                     items:
                       type: string

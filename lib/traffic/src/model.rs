@@ -339,8 +339,20 @@ pub struct RetryOn {
     pub reset: bool,
     /// A try exceeded its time limit.
     pub timeout: bool,
-    /// Whether `reset` and `timeout` apply only to idempotent methods.
-    pub needs_idempotence: bool,
+    /// The requests to which `reset` and `timeout` apply.
+    pub methods: RetriedMethods,
+}
+
+/// The requests that a policy sends again after a reset or a timeout. Their first try may have run, or may still arrive.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum RetriedMethods {
+    /// Every request, as in Istio.
+    #[default]
+    All,
+    /// The idempotent methods of RFC 9110 §9.2.2, as in Gateway API.
+    Idempotent,
+    /// Reads, and the requests with these methods.
+    ReadsAnd(Vec<String>),
 }
 
 impl Backend {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rand::{Rng, RngExt};
 use tombolo_clusterset::model::call_result::CallEnd;
 
-use crate::model::{Retry, RetryOn};
+use crate::model::{RetriedMethods, Retry, RetryOn};
 
 /// Tries after the first one that need no policy, because the request was not processed. Each goes to another endpoint if there is one.
 const UNPROCESSED_MAX: u32 = 3;
@@ -35,6 +35,13 @@ pub enum TryEnd {
         /// The status of a gRPC call.
         grpc: Option<u16>,
     },
+    /// The server's sidecar has got no response, and has answered with an error of its own.
+    Unanswered {
+        /// The HTTP status.
+        status: u16,
+        /// The status of a gRPC call.
+        grpc: Option<u16>,
+    },
 }
 
 impl TryEnd {
@@ -45,7 +52,7 @@ impl TryEnd {
             Self::NotProcessed | Self::LostReused => None,
             Self::Lost => Some(CallEnd::Broken),
             Self::TimedOut => Some(CallEnd::TimedOut),
-            Self::Answered { status, grpc } => Some(CallEnd::Answered {
+            Self::Answered { status, grpc } | Self::Unanswered { status, grpc } => Some(CallEnd::Answered {
                 status,
                 grpc: grpc.and_then(|code| code.try_into().ok()),
             }),
@@ -55,9 +62,11 @@ impl TryEnd {
 
 /// What is known about a request besides the outcome.
 #[derive(Debug, Clone, Copy)]
-pub struct Facts {
-    /// Sending the request twice has the effect of sending it once (RFC 9110 §9.2.2).
-    pub is_idempotent: bool,
+pub struct Facts<'r> {
+    /// The method of the request.
+    pub method: &'r [u8],
+    /// The request is a GET, HEAD or OPTIONS without an upgrade.
+    pub is_read: bool,
     /// The request is a read, and no earlier try can have been processed.
     pub may_repeat: bool,
     /// Everything that was sent is still there.
@@ -79,7 +88,7 @@ pub enum RetryReason {
 
 /// Whether to send a request again after `outcome`.
 #[must_use]
-pub fn again(policy: Option<&Retry>, facts: Facts, outcome: TryEnd) -> Option<RetryReason> {
+pub fn again(policy: Option<&Retry>, facts: Facts<'_>, outcome: TryEnd) -> Option<RetryReason> {
     if !facts.is_complete {
         return None;
     }
@@ -95,16 +104,36 @@ pub fn again(policy: Option<&Retry>, facts: Facts, outcome: TryEnd) -> Option<Re
     }
 }
 
-fn wants(on: &RetryOn, facts: Facts, outcome: TryEnd) -> bool {
-    let may_run_twice = facts.is_idempotent || !on.needs_idempotence;
+fn wants(on: &RetryOn, facts: Facts<'_>, outcome: TryEnd) -> bool {
+    let may_run_twice = may_run_twice(&on.methods, facts);
+    let is_listed = |status: u16, grpc: Option<u16>| {
+        on.codes.iter().any(|codes| codes.contains(&status))
+            || grpc.is_some_and(|code| on.grpc.contains(&code))
+    };
 
     match outcome {
         TryEnd::NotProcessed => true,
         TryEnd::LostReused | TryEnd::Lost => on.reset && may_run_twice,
         TryEnd::TimedOut => on.timeout && may_run_twice,
-        TryEnd::Answered { status, grpc } => {
-            on.codes.iter().any(|codes| codes.contains(&status))
-                || grpc.is_some_and(|code| on.grpc.contains(&code))
+        // This is a reset too. Only Istio and Gateway API take it for a response.
+        TryEnd::Unanswered { .. } if matches!(on.methods, RetriedMethods::ReadsAnd(_)) && !may_run_twice => {
+            false
+        }
+        TryEnd::Answered { status, grpc } | TryEnd::Unanswered { status, grpc } => is_listed(status, grpc),
+    }
+}
+
+fn may_run_twice(methods: &RetriedMethods, facts: Facts<'_>) -> bool {
+    match methods {
+        RetriedMethods::All => true,
+        RetriedMethods::Idempotent => {
+            matches!(
+                facts.method,
+                b"GET" | b"HEAD" | b"OPTIONS" | b"PUT" | b"DELETE" | b"TRACE"
+            )
+        }
+        RetriedMethods::ReadsAnd(further) => {
+            facts.is_read || further.iter().any(|method| method.as_bytes() == facts.method)
         }
     }
 }
@@ -136,11 +165,22 @@ mod tests {
                 grpc: [14].into(),
                 reset: true,
                 timeout: false,
-                needs_idempotence: false,
+                methods: RetriedMethods::All,
             },
             backoff: 10 * MS,
             backoff_min: Duration::ZERO,
             backoff_max: 25 * MS,
+        }
+    }
+
+    /// The first try of a request on a new connection.
+    fn first_try(method: &str) -> Facts<'_> {
+        Facts {
+            method: method.as_bytes(),
+            is_read: method == "GET",
+            may_repeat: false,
+            is_complete: true,
+            tries: 1,
         }
     }
 
@@ -152,10 +192,9 @@ mod tests {
     fn without_a_policy_only_a_read_can_be_processed_twice() {
         use RetryReason::{Repeat, Unprocessed};
         let facts = |may_repeat, tries| Facts {
-            is_idempotent: true,
             may_repeat,
-            is_complete: true,
             tries,
+            ..first_try("GET")
         };
         let table = [
             (false, 1, TryEnd::NotProcessed, Some(Unprocessed)),
@@ -182,10 +221,8 @@ mod tests {
             ..policy()
         };
         let read = Facts {
-            is_idempotent: true,
             may_repeat: true,
-            is_complete: true,
-            tries: 1,
+            ..first_try("GET")
         };
 
         assert_eq!(again(Some(&none), read, TryEnd::LostReused), None);
@@ -196,27 +233,38 @@ mod tests {
     }
 
     #[test]
-    fn a_route_repeats_only_idempotent_requests_after_a_reset_or_a_timeout() {
-        let mut route = policy();
-        route.on.timeout = true;
-        route.on.needs_idempotence = true;
+    fn a_policy_repeats_only_its_methods_after_a_reset_or_a_timeout() {
+        const ALL: &[&str] = &["GET", "PUT", "POST"];
+        let unanswered = TryEnd::Unanswered {
+            status: 502,
+            grpc: None,
+        };
+        // The methods that are retried after a reset or a timeout, and after the error of the server's sidecar.
+        let table: [(_, &[&str], &[&str]); 4] = [
+            (RetriedMethods::All, ALL, ALL),
+            (RetriedMethods::Idempotent, &["GET", "PUT"], ALL),
+            (RetriedMethods::ReadsAnd(Vec::new()), &["GET"], &["GET"]),
+            (
+                RetriedMethods::ReadsAnd(vec!["POST".to_owned()]),
+                &["GET", "POST"],
+                &["GET", "POST"],
+            ),
+        ];
 
-        for (outcome, retries_post) in [
-            (TryEnd::Lost, false),
-            (TryEnd::LostReused, false),
-            (TryEnd::TimedOut, false),
-            (answered(503), true),
-        ] {
-            let retries = |is_idempotent| {
-                let facts = Facts {
-                    is_idempotent,
-                    may_repeat: false,
-                    is_complete: true,
-                    tries: 1,
-                };
-                again(Some(&route), facts, outcome).is_some()
+        for (methods, after_reset, after_error) in table {
+            let mut policy = policy();
+            policy.on.timeout = true;
+            policy.on.methods = methods;
+            let retried = |outcome| {
+                let is_retried = |method: &&str| again(Some(&policy), first_try(method), outcome).is_some();
+                Vec::from_iter(ALL.iter().copied().filter(is_retried))
             };
-            assert_eq!([true, false].map(retries), [true, retries_post], "{outcome:?}");
+
+            for outcome in [TryEnd::Lost, TryEnd::LostReused, TryEnd::TimedOut] {
+                assert_eq!(retried(outcome), after_reset, "{policy:?} {outcome:?}");
+            }
+            assert_eq!(retried(unanswered), after_error, "{policy:?}");
+            assert_eq!(retried(answered(503)), ALL, "{policy:?}");
         }
     }
 
@@ -224,10 +272,8 @@ mod tests {
     fn a_policy_names_the_failures_and_the_number_of_tries() {
         let policy = policy();
         let facts = |tries| Facts {
-            is_idempotent: false,
-            may_repeat: false,
-            is_complete: true,
             tries,
+            ..first_try("POST")
         };
         let unavailable = TryEnd::Answered {
             status: 200,

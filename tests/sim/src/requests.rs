@@ -315,7 +315,8 @@ impl Run {
             let may_repeat = is_read && processed == 0;
             processed += u32::from(outcome != TryEnd::NotProcessed);
             let facts = Facts {
-                is_idempotent: is_read,
+                method: if is_read { b"GET" } else { b"POST" },
+                is_read,
                 may_repeat,
                 is_complete: rng.random_bool(0.95),
                 tries,

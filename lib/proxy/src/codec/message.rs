@@ -273,14 +273,6 @@ impl RequestHead {
         matches!(&*self.method, b"GET" | b"HEAD" | b"OPTIONS") && self.upgrade.is_none()
     }
 
-    /// Whether sending the request twice has the effect of sending it once (RFC 9110 §9.2.2).
-    pub(crate) fn is_idempotent(&self) -> bool {
-        matches!(
-            &*self.method,
-            b"GET" | b"HEAD" | b"OPTIONS" | b"PUT" | b"DELETE" | b"TRACE"
-        )
-    }
-
     /// Whether the request logs in with a scheme that authenticates the connection instead of the request
     /// (RFC 4559 §6).
     pub(crate) fn authenticates_connection(&self) -> bool {

@@ -21,7 +21,7 @@ use futures_util::FutureExt;
 use tombolo_observability::call::Cause;
 
 use self::attempt::Try;
-use self::failure::{Event, FULL, Failure, LOST_HEADER, TryError, UNPROCESSED_HEADER};
+use self::failure::{Event, FULL, Failure, LOST_HEADER, TryError, UNANSWERED_HEADER, UNPROCESSED_HEADER};
 use self::retries::{Retries, Tries};
 use super::answer::{self, LocalResponse};
 use super::boxed;
@@ -228,6 +228,9 @@ impl Exchange<'_> {
                 {
                     answer.head.headers.set(LOST_HEADER, "1");
                 }
+                if record.is_from_sidecar() && !failure.is_unprocessed() {
+                    answer.head.headers.set(UNANSWERED_HEADER, "1");
+                }
                 return self.answer(answer, record).await;
             }
         }
@@ -260,7 +263,8 @@ impl Exchange<'_> {
             session,
             target,
             running,
-            is_idempotent: self.head.is_idempotent(),
+            method: self.head.method.clone(),
+            is_read: self.head.is_read(),
             // The sidecar of a server passes the end of its connection on. Otherwise both sidecars would repeat.
             may_repeat: self.head.is_read()
                 && (!session.downstream.is_inbound() || matches!(self.reply, Reply::Kept(_))),

@@ -15,10 +15,12 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::policy::{MTLS_ANNOTATION, MTLS_REQUIRED};
 use tombolo_daemon::seam::clock::{Clock, HostClock};
+use tombolo_test_support::fixtures::key;
 use tombolo_traffic::Kind;
 
-use super::site::{PORT, Remote, Site, World, backend, in_time, name_of};
+use super::site::{PORT, Remote, Site, World, backend, in_time, name_of, retry};
 use crate::config::Mode;
 
 /// An HTTP server that answers with its name, the request line and some headers. Its first `failures` answers are 503.
@@ -130,6 +132,66 @@ async fn routes_choose_the_service_and_change_the_request() {
     assert_eq!(ask(listener, "GET /other HTTP/1.1", "").await.0, 404);
     site.wait_for_admin("/metrics", r#"destination_service_name="canary""#)
         .await;
+}
+
+/// A server that reads each request, and closes its connection without an answer. Returns its address and its count of requests.
+async fn closing_server() -> (SocketAddr, Arc<AtomicU32>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let seen = Arc::new(AtomicU32::new(0));
+    let count = Arc::clone(&seen);
+
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let count = Arc::clone(&count);
+            tokio::spawn(async move {
+                if stream.read(&mut [0; 4_096]).await.is_ok_and(|bytes| bytes > 0) {
+                    count.fetch_add(1, Ordering::SeqCst);
+                }
+            });
+        }
+    });
+    (address, seen)
+}
+
+#[tokio::test]
+async fn after_a_reset_a_policy_repeats_only_reads_and_its_listed_methods() {
+    for has_sidecar in [false, true] {
+        let world = World::new();
+        let (application, seen) = closing_server().await;
+        let server = Site::start_with(&world, Some((application, Mode::Permissive)));
+        in_time(retry(|| TcpStream::connect(server.inbound()))).await;
+
+        let mut caller = Site::start(&world);
+        let endpoint = if has_sidecar {
+            server.inbound()
+        } else {
+            application
+        };
+        caller.import("shop/checkout", 1, Protocol::Tcp, &[("home", &[endpoint])]);
+        if has_sidecar {
+            let export = caller.snapshot.exports.get_mut(&key("shop/checkout")).unwrap();
+            let annotations = &mut Arc::make_mut(export).spec.annotations;
+            annotations.insert(MTLS_ANNOTATION.into(), MTLS_REQUIRED.into());
+        }
+
+        let retries =
+            json!({ "attempts": 2, "codes": [502], "on": ["Reset"], "methods": ["put"], "backoff": "1ms" });
+        let spec = json!({ "targetRefs": [{ "name": "checkout" }], "retries": retries, "ejection": { "enabled": false } });
+        caller.policy(Kind::TrafficPolicy, "a", spec);
+        caller.publish().await;
+
+        for (method, runs) in [("POST", 1), ("DELETE", 1), ("PUT", 3), ("GET", 3)] {
+            let (status, _) = ask(caller.listener(1), &format!("{method} / HTTP/1.1"), "").await;
+
+            let seen = seen.swap(0, Ordering::SeqCst);
+            assert_eq!(
+                (status, seen),
+                (502, runs),
+                "{method}, with a sidecar: {has_sidecar}"
+            );
+        }
+    }
 }
 
 #[tokio::test]
@@ -265,7 +327,7 @@ async fn a_server_that_speaks_first_waits_for_a_moment_only() {
         Some((backend("application").await, Mode::Permissive)),
     );
     // Wait until the sidecar listens.
-    drop(in_time(super::site::retry(|| TcpStream::connect(site.inbound()))).await);
+    drop(in_time(retry(|| TcpStream::connect(site.inbound()))).await);
     let mut fastest = Duration::MAX;
     for _ in 0..10 {
         let began = HostClock.now();

@@ -49,4 +49,4 @@ kind: TrafficPolicy
 metadata: {name: grpc, namespace: shop}
 spec:
   targetRefs: [{kind: Service, name: grpc}]
-  retries: {attempts: 5, on: [Reset, Unavailable], backoff: 20ms}
+  retries: {attempts: 5, on: [Reset, Unavailable], methods: [POST], backoff: 20ms}

@@ -12,7 +12,7 @@ use tombolo_daemon::seam::clock::at;
 use tombolo_traffic::retry::TryEnd;
 
 use super::connection;
-use super::failure::{FULL, Failure, LOST_HEADER, TryError, UNPROCESSED_HEADER};
+use super::failure::{FULL, Failure, LOST_HEADER, TryError, UNANSWERED_HEADER, UNPROCESSED_HEADER};
 use super::feedback::Feedback;
 use super::lease::Lease;
 use super::progress::Progress;
@@ -270,13 +270,13 @@ impl<'t> Try<'t> {
             return Ok(Transfer::Refused { is_whole });
         }
 
-        check_response(
-            head,
-            &response,
-            unprocessed.is_some(),
-            &mut progress.lock(),
-            retries,
-        )?;
+        let unanswered = response.headers.take(UNANSWERED_HEADER).filter(|_| has_proxy);
+        let author = match (unprocessed, unanswered) {
+            (Some(_), _) => Author::ProxyBeforeRequest,
+            (None, Some(_)) => Author::ProxyAfterRequest,
+            (None, None) => Author::Application,
+        };
+        check_response(head, &response, author, &mut progress.lock(), retries)?;
         progress.lock().on_head(&mut response);
 
         self.adapt_response(head, &mut response, ends_client);
@@ -395,11 +395,21 @@ fn ends_client(lease: &Lease, record: &Record<'_>) -> bool {
     lease.is_pinned && !record.is_from_sidecar()
 }
 
+/// Who has made a response.
+#[derive(Clone, Copy)]
+enum Author {
+    Application,
+    /// A proxy that has not passed the request on.
+    ProxyBeforeRequest,
+    /// A proxy that has passed the request on, and has got no response.
+    ProxyAfterRequest,
+}
+
 /// Reports a response to the health of its endpoint. Fails if another try must follow.
 fn check_response(
     request: &RequestHead,
     response: &ResponseHead,
-    is_unprocessed: bool,
+    author: Author,
     progress: &mut Progress<'_, '_>,
     retries: &Retries<'_>,
 ) -> Result<(), TryError> {
@@ -412,10 +422,10 @@ fn check_response(
         _ => feedback.report(outcome),
     });
 
-    let outcome = if is_unprocessed {
-        TryEnd::NotProcessed
-    } else {
-        outcome
+    let outcome = match (author, outcome) {
+        (Author::ProxyBeforeRequest, _) => TryEnd::NotProcessed,
+        (Author::ProxyAfterRequest, TryEnd::Answered { status, grpc }) => TryEnd::Unanswered { status, grpc },
+        _ => outcome,
     };
     if let Some(again) = retries.again(outcome) {
         progress.tell(Feedback::on_served);

@@ -20,6 +20,9 @@ pub(super) const FULL: &str = "full";
 /// then acts as if its own connection had ended.
 pub(super) const LOST_HEADER: &str = "x-tombolo-lost";
 
+/// With this header, a sidecar tells the caller's proxy that the error is its own, although the application may have got the request.
+pub(super) const UNANSWERED_HEADER: &str = "x-tombolo-unanswered";
+
 /// The side that has failed.
 #[derive(Debug)]
 pub(super) enum TryError {

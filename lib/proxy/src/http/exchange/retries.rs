@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::balance::choice::Purpose;
@@ -37,7 +38,8 @@ pub(super) struct Retries<'r> {
     pub(super) target: &'r HttpTarget,
     pub(super) running: &'r RequestPermit<'r>,
     pub(super) read: &'r ReadCount,
-    pub(super) is_idempotent: bool,
+    pub(super) method: Bytes,
+    pub(super) is_read: bool,
     /// Whether the request is a read that this process may repeat.
     pub(super) may_repeat: bool,
     pub(super) tries: Tries,
@@ -47,7 +49,8 @@ impl Retries<'_> {
     /// Whether to send the request again after `outcome`.
     pub(super) fn again(&self, outcome: TryEnd) -> Option<RetryReason> {
         let facts = Facts {
-            is_idempotent: self.is_idempotent,
+            method: &self.method,
+            is_read: self.is_read,
             may_repeat: self.may_repeat && self.tries.processed.is_none(),
             is_complete: self.read.is_kept(),
             tries: self.tries.failed + 1,

@@ -7,7 +7,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use tombolo_clusterset::{Namespace, ServiceKey, ServiceName};
 use tombolo_traffic::hosts::Host;
-use tombolo_traffic::model::{Backend, BackendKind, HeaderChanges, Mirror, Retry, RetryOn, Share};
+use tombolo_traffic::model::{
+    Backend, BackendKind, HeaderChanges, Mirror, RetriedMethods, Retry, RetryOn, Share,
+};
 use tombolo_traffic::request::HeaderMatch;
 
 use super::Parent;
@@ -405,7 +407,7 @@ pub(crate) fn retry(codes: Vec<u16>, attempts: u32, backoff: Option<Duration>) -
             grpc: [GRPC_UNAVAILABLE].into(),
             reset: true,
             timeout: true,
-            needs_idempotence: true,
+            methods: RetriedMethods::Idempotent,
         },
         backoff,
         backoff_min: backoff,

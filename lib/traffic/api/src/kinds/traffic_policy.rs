@@ -8,8 +8,8 @@ use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
 use tombolo_traffic::callers::Callers;
 use tombolo_traffic::hosts::Host;
 use tombolo_traffic::model::{
-    Balancing, Budget, HashOn, Limits, RateKey, RateLimit, Retry, RetryOn, ServicePolicy, Share, Subset,
-    Timeouts,
+    Balancing, Budget, HashOn, Limits, RateKey, RateLimit, RetriedMethods, Retry, RetryOn, ServicePolicy,
+    Share, Subset, Timeouts,
 };
 
 use super::gateway_api::{BACKOFF, BACKOFF_GROWTH};
@@ -115,6 +115,7 @@ declare_fields! {
         attempts: Option<u32>,
         codes: Vec<u16>,
         on: Vec<String>,
+        methods: Vec<String>,
         backoff: Option<String> = Shape::Duration,
         budget: Option<BudgetSpec>,
     }
@@ -331,6 +332,7 @@ impl RetrySpec {
             // A sidecar answers a timeout with this status.
             timeout: self.codes.contains(&504),
             codes: self.codes.into_iter().map(|code| code..=code).collect(),
+            methods: RetriedMethods::ReadsAnd(further_methods(&self.methods, findings)),
             ..RetryOn::default()
         };
         for word in &self.on {
@@ -373,6 +375,25 @@ impl RetrySpec {
         }
         (Some(retry), budget)
     }
+}
+
+/// The methods of `spec.retries.methods`, in capitals.
+fn further_methods(written: &[String], findings: &mut Findings) -> Vec<String> {
+    let is_method = |text: &&String| {
+        !text.is_empty()
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphabetic() || byte == b'-')
+    };
+
+    let (methods, others): (Vec<_>, Vec<_>) = written.iter().partition(is_method);
+    for other in others {
+        findings.problem(
+            "spec.retries.methods",
+            format!("contains '{other}'; list each method, such as POST for gRPC calls"),
+        );
+    }
+    methods.iter().map(|method| method.to_ascii_uppercase()).collect()
 }
 
 impl EjectionSpec {

@@ -110,9 +110,10 @@ fn a_retry_repeats_no_post_after_a_reset_or_timeout_and_waits_at_least_the_backo
         &[service()],
         &with(to("a"), &json!({ "retry": { "backoff": "200ms" } })),
     ));
-    let is_retried = |is_idempotent, outcome| {
+    let is_retried = |method: &str, outcome| {
         let facts = Facts {
-            is_idempotent,
+            method: method.as_bytes(),
+            is_read: false,
             may_repeat: false,
             is_complete: true,
             tries: 1,
@@ -121,7 +122,7 @@ fn a_retry_repeats_no_post_after_a_reset_or_timeout_and_waits_at_least_the_backo
     };
     for outcome in [TryEnd::Lost, TryEnd::TimedOut] {
         assert!(
-            is_retried(true, outcome) && !is_retried(false, outcome),
+            is_retried("PUT", outcome) && !is_retried("POST", outcome),
             "{outcome:?}"
         );
     }
@@ -129,7 +130,7 @@ fn a_retry_repeats_no_post_after_a_reset_or_timeout_and_waits_at_least_the_backo
         status: 200,
         grpc: Some(14),
     };
-    assert!(is_retried(false, unavailable));
+    assert!(is_retried("POST", unavailable));
 
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..100 {
