@@ -67,7 +67,7 @@ impl PoolLimit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate {
     /// The process at its other end.
-    pub replica: Option<u64>,
+    pub replica: u64,
     /// The flows that this side has in it.
     pub flows: usize,
     /// Whether it carries so much that a new flow may have to wait.
@@ -146,7 +146,7 @@ mod tests {
 
     fn idle(replica: u64) -> Candidate {
         Candidate {
-            replica: Some(replica),
+            replica,
             flows: 0,
             is_busy: false,
         }

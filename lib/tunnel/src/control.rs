@@ -81,11 +81,10 @@ pub struct Hello {
     /// Whether it accepts flows from the other side. The dialler of a tunnel may refuse them; the listener
     /// always accepts them.
     pub reversible: bool,
-    /// Identifies the side's process among those with its identity. 0: an earlier release, which does not
-    /// say.
+    /// Identifies the side's process among those with its identity.
     pub replica: u64,
-    /// The silence after which the side resets flows that have another place. None: an earlier release.
-    pub reset_after: Option<Duration>,
+    /// The silence after which the side resets flows that have another place.
+    pub reset_after: Duration,
 }
 
 /// What the caller has to do.
@@ -198,7 +197,7 @@ impl Control {
             role: own.kind.as_str().to_owned(),
             reversible: own.reversible,
             replica: own.replica,
-            reset_after_ms: own.reset_after.map_or(0, milliseconds),
+            reset_after_ms: milliseconds(own.reset_after),
         };
 
         let control = Self {
@@ -287,7 +286,7 @@ impl Control {
                 kind,
                 reversible: hello.reversible,
                 replica: hello.replica,
-                reset_after: (hello.reset_after_ms > 0).then(|| Duration::from_millis(hello.reset_after_ms)),
+                reset_after: Duration::from_millis(hello.reset_after_ms),
             },
         })
     }
@@ -342,7 +341,7 @@ mod tests {
             kind: Kind::Gateway,
             reversible: true,
             replica: 7,
-            reset_after: Some(Duration::from_secs(5)),
+            reset_after: Duration::from_secs(5),
         }
     }
 
@@ -406,11 +405,9 @@ mod tests {
         for (certified, kind, reversible, expected) in table {
             let cluster = own("east").cluster;
             let claimed = Hello {
-                cluster: cluster.clone(),
                 kind,
                 reversible,
-                replica: 0,
-                reset_after: None,
+                ..own("east")
             };
             let (_, hello) = Control::new(&claimed, own("west").cluster, Gateway);
             let (mut control, _) = Control::new(&own("west"), cluster, certified);

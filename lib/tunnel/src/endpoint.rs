@@ -21,16 +21,13 @@ use tombolo_daemon::pending_connections::PendingConnections;
 use tombolo_daemon::seam::Seams;
 use tombolo_trust::{Permit, Role, SpiffeId, Subject};
 
-use crate::compat::stalls::Stalls;
 use crate::control::{Hello, Kind};
 use crate::identity::LocalIdentity;
-use crate::limits::{
-    CLOSE_TIMEOUT, FlowControl, Limits, SIDECAR_WINDOW, TUNNELS_PER_CLUSTER, UNVALIDATED_PER_SOURCE,
-};
+use crate::limits::{CLOSE_TIMEOUT, Limits, TUNNELS_PER_CLUSTER, UNVALIDATED_PER_SOURCE};
 use crate::liveness::RESET_AFTER;
 use crate::metrics::{Metrics, ResetReason, Transport};
 use crate::shell::cut::CutSet;
-use crate::shell::quic::QuicEndpoint;
+use crate::shell::quic::{self, QuicEndpoint};
 use crate::tunnel::{Accept, Supervisors, Tunnel};
 use crate::tunnel_state::TunnelContext;
 use crate::window::Budget;
@@ -73,9 +70,6 @@ pub struct EndpointConfig {
     pub profile: LinkProfile,
     /// Default: [`RESET_AFTER`].
     pub reset_after: Duration,
-    /// The best flow control to offer. Default: credit. Tests use fixed windows to simulate an earlier
-    /// release.
-    pub flow_control: FlowControl,
     /// Default: [`Limits::default`].
     pub limits: Limits,
     /// Default: metrics that are not exported.
@@ -94,7 +88,6 @@ impl EndpointConfig {
             reversible: true,
             profile: LinkProfile::LAN,
             reset_after: RESET_AFTER,
-            flow_control: FlowControl::Credit,
             limits: Limits::default(),
             metrics: Metrics::default(),
         }
@@ -106,10 +99,6 @@ impl EndpointConfig {
         Self {
             kind: Kind::Sidecar,
             reversible: false,
-            limits: Limits {
-                fixed_window: SIDECAR_WINDOW,
-                ..Limits::default()
-            },
             ..Self::gateway(cluster, None)
         }
     }
@@ -151,8 +140,6 @@ struct Inner {
     identity: LocalIdentity,
     seams: Seams,
     handler: Arc<dyn Accept>,
-    flow_control: FlowControl,
-    reset_after: Duration,
     /// Empty while the endpoint does not listen for QUIC.
     quic: OnceLock<QuicEndpoint>,
     budget: Arc<Budget>,
@@ -178,7 +165,6 @@ struct Inner {
     unvalidated: ConnectionLimit<IpAddr>,
     /// Addresses that answered over QUIC but not over TCP.
     fallbacks: fallback::Fallbacks,
-    stalls: Arc<Stalls<SpiffeId>>,
     tasks: TaskTracker,
     /// Cancelled when a drain begins. It closes the listening sockets, so that peers fail over at once.
     accepting: CancellationToken,
@@ -208,8 +194,8 @@ impl Endpoint {
         let cut = Arc::new(CutSet::default());
         let sockets = match config.listen {
             Some(address) => {
-                let quic = listen::QuicConfigs::new(&identity, config.flow_control, &config.limits)
-                    .map_err(BindError::Udp)?;
+                let tls = identity.server_tls(dialler_permit(), &[quic::ALPN]);
+                let quic = quic::server_config(tls, &config.limits).map_err(BindError::Udp)?;
                 Some(listen::Sockets::bind(address, quic, config.waits_for_udp, &seams, &cut).await?)
             }
             None => None,
@@ -395,7 +381,6 @@ impl Inner {
             reversible,
             profile,
             reset_after,
-            flow_control,
             limits,
             metrics,
         } = config;
@@ -406,8 +391,9 @@ impl Inner {
                 cluster,
                 kind,
                 reversible,
+                // 0.7 takes 0 for a process that does not name itself.
                 replica: seams.entropy.rng().random_range(1..=u64::MAX),
-                reset_after: Some(reset_after),
+                reset_after,
             },
             limits,
             profile,
@@ -415,8 +401,6 @@ impl Inner {
             identity,
             seams,
             handler,
-            flow_control,
-            reset_after,
             quic: sockets
                 .and_then(|sockets| sockets.quic.clone())
                 .map_or_else(OnceLock::new, OnceLock::from),
@@ -434,7 +418,6 @@ impl Inner {
             validated: ConnectionLimit::new(limits.handshakes, limits.handshakes_per_source),
             unvalidated: ConnectionLimit::new(limits.handshakes, UNVALIDATED_PER_SOURCE),
             fallbacks: fallback::Fallbacks::default(),
-            stalls: Arc::new(Stalls::new(limits.stall_after, limits.stalled)),
             tasks: TaskTracker::new(),
             accepting: stop.child_token(),
             stop,
@@ -445,7 +428,7 @@ impl Inner {
     fn start(self: &Arc<Self>, sockets: Option<listen::Sockets>) {
         if let Some(sockets) = sockets {
             self.spawn_until(&self.accepting, |inner| {
-                listen::accept_quic(inner, sockets.address, sockets.configs)
+                listen::accept_quic(inner, sockets.address, sockets.quic_config)
             });
             self.spawn_until(&self.accepting, |inner| listen::accept_h2(inner, sockets.tcp));
         }
@@ -500,14 +483,13 @@ impl Inner {
         TunnelContext {
             reversible: self.own.reversible,
             cluster: self.own.cluster.clone(),
-            reset_after: self.reset_after,
+            reset_after: self.own.reset_after,
             budget: Arc::clone(&self.budget),
             limits: self.limits,
             profile: self.profile,
             metrics: self.metrics.clone(),
             seams: self.seams.clone(),
             tasks: self.tasks.clone(),
-            stalls: Arc::clone(&self.stalls),
         }
     }
 }

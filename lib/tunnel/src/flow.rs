@@ -4,7 +4,6 @@ mod abort;
 mod stream;
 
 use std::io::{self, IoSlice};
-use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,11 +46,7 @@ impl Flow {
     pub(crate) fn new(stream: Stream, count: FlowCount) -> Self {
         let (send, recv) = stream;
         let state = count.tunnel.table.insert(send.id());
-        let guard = FlowGuard {
-            count,
-            state,
-            client: Ipv4Addr::UNSPECIFIED.into(),
-        };
+        let guard = FlowGuard { count, state };
 
         Self { send, recv, guard }
     }
@@ -149,13 +144,6 @@ impl FlowPath {
         self.tunnel.is_leaving() || self.state.is_path_leaving()
     }
 
-    /// Whether [`FlowPath::is_leaving`] knows about the gateways after the first. Earlier releases do not
-    /// pass that on.
-    #[must_use]
-    pub fn announces_leaving(&self) -> bool {
-        self.tunnel.has_credit()
-    }
-
     /// Whether this side uses more than half of its UDP flows in the tunnel. Idle flows should then end
     /// early.
     #[must_use]
@@ -174,10 +162,6 @@ impl FlowPath {
     }
 
     fn send(&self, change: PathChange) {
-        if !self.tunnel.has_credit() {
-            return;
-        }
-
         self.tunnel.table.send(self.state.id, |update| match change {
             PathChange::Silence(is_silent) => update.path_silent = Some(is_silent),
             PathChange::Leaving => update.path_leaving = true,
@@ -223,8 +207,6 @@ impl Drop for FlowCount {
 pub(crate) struct FlowGuard {
     count: FlowCount,
     state: Arc<FlowState>,
-    /// The client's address from the header; unspecified before the header has arrived.
-    pub(crate) client: IpAddr,
 }
 
 impl FlowGuard {

@@ -167,9 +167,9 @@ pub(crate) struct FlowState {
 
 #[derive(Default)]
 struct Mutable {
-    /// None without flow control: in UDP flows, and with earlier releases.
+    /// None in a UDP flow over HTTP/2, which needs no credit.
     credit: Option<SendCredit>,
-    /// None without flow control, and after the end of the peer's direction.
+    /// None in UDP flows, and after the end of the peer's direction.
     window: Option<ReceiveWindow>,
     reset: Option<ResetReason>,
     /// Payload that the reader has taken. The end counts as one byte.

@@ -6,25 +6,20 @@
 
 mod local;
 
-use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::OptionFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::SetOnce;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tombolo_daemon::relay::{Event, Party};
 use tombolo_daemon::seam::net::Stream;
 
 use self::local::LocalConnection;
-use crate::compat::FIXED_WINDOW;
-use crate::compat::stalls::must_reset;
-use crate::flow::{Flow, FlowGuard, FlowPath};
+use crate::flow::{Flow, FlowGuard};
 use crate::flow_table::Side;
-use crate::limits::UNANNOUNCED_AGE_MAX;
 use crate::metrics::{ResetReason, Transport};
 use crate::pieces::Pieces;
 use crate::shell::halves::{RecvHalf, SendHalf};
@@ -99,22 +94,19 @@ pub async fn relay(
     observe: impl Fn(Party, Event<'_>) + Send + Sync,
 ) -> ForwardEnd {
     flow.guard.report_path_to(&client.guard);
-    let aging = (!flow.path().announces_leaving()).then(|| Box::pin(retire_by_age(client.path())));
 
     let client_ended = SetOnce::new();
     let flow_ended = SetOnce::new();
     let (mut to_client, mut from_client) = split(&mut client, &client_ended, ForwardEnd::ByLocal);
     let (mut to_flow, mut from_flow) = split(&mut flow, &flow_ended, ForwardEnd::ByFlow);
-    let both = tokio::select! {
-        biased;
-        both = async {
-            tokio::try_join!(
-                when_woken(copy_between_tunnels(&mut from_client, &mut to_flow, |event| observe(Party::Client, event))),
-                when_woken(copy_between_tunnels(&mut from_flow, &mut to_client, |event| observe(Party::Server, event))),
-            )
-        } => both,
-        Some(never) = OptionFuture::from(aging) => match never {},
-    };
+    let both = tokio::try_join!(
+        when_woken(copy_between_tunnels(&mut from_client, &mut to_flow, |event| {
+            observe(Party::Client, event)
+        })),
+        when_woken(copy_between_tunnels(&mut from_flow, &mut to_client, |event| {
+            observe(Party::Server, event)
+        })),
+    );
 
     match both {
         Ok(_) => ForwardEnd::Normally,
@@ -125,13 +117,6 @@ pub async fn relay(
             end
         }
     }
-}
-
-/// Retires the flow after a fixed time, because a gateway before 0.4 does not announce when to do that.
-async fn retire_by_age(client: FlowPath) -> Infallible {
-    sleep(UNANNOUNCED_AGE_MAX).await;
-    client.retire();
-    pending().await
 }
 
 /// From the local side into the tunnel.
@@ -376,32 +361,12 @@ impl Receiver<'_> {
 
     /// Resolves if the peer resets the flow, or if the unread bytes exceed what is allowed.
     async fn watch_unread(&mut self) -> io::Error {
-        let peer_reset = || io::Error::new(io::ErrorKind::ConnectionReset, "the other side reset the flow");
-        let guard = self.guard;
-
-        let tunnel = guard.tunnel();
-        if !tunnel.has_credit() {
-            let reset = async {
-                let is_open = !self.recv.is_reset().await;
-                if is_open && self.recv.fetch_ahead(FIXED_WINDOW as usize).await.is_ok() {
-                    pending::<()>().await;
-                }
-            };
-
-            return tokio::select! {
-                () = reset => peer_reset(),
-                () = must_reset(&tunnel.stalls, guard.client, &tunnel.context.stalls, &tunnel.peer) => {
-                    guard.reset(ResetReason::Stalled)
-                }
-            };
-        }
-
         sleep_until(self.audit_at.min(Instant::now() + FETCH_AFTER)).await;
         self.audit_at = Instant::now() + AUDIT_EVERY;
 
-        let allowed = guard.state().unread_max();
+        let allowed = self.guard.state().unread_max();
         match self.recv.fetch_ahead(allowed + 1).await {
-            Ok(()) if self.recv.unread() > allowed => guard.reset(ResetReason::ProtocolError),
+            Ok(()) if self.recv.unread() > allowed => self.guard.reset(ResetReason::ProtocolError),
             Ok(()) => pending().await,
             Err(error) => error,
         }

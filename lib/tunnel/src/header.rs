@@ -47,10 +47,8 @@ pub struct FlowHeader {
 /// What the opener of a TCP flow knows about its payload.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Payload {
-    /// The opener, or a gateway on the way, has a release that does not say.
-    #[default]
-    Unknown,
     /// The opener does not read it.
+    #[default]
     Bytes,
     /// The opener sends HTTP/1 requests, and understands their refusal.
     Http1,
@@ -61,16 +59,19 @@ pub enum Payload {
 impl Payload {
     fn to_wire(self) -> v1::flow_header::Payload {
         match self {
-            Self::Unknown => v1::flow_header::Payload::Unspecified,
             Self::Bytes => v1::flow_header::Payload::Bytes,
             Self::Http1 => v1::flow_header::Payload::Http1,
             Self::Http2 => v1::flow_header::Payload::Http2,
         }
     }
 
+    /// A payload without a known name counts as bytes, so that no opener can avoid a cap.
     fn from_wire(wire: v1::flow_header::Payload) -> Self {
-        let mut known = [Self::Bytes, Self::Http1, Self::Http2].into_iter();
-        known.find(|one| one.to_wire() == wire).unwrap_or_default()
+        match wire {
+            v1::flow_header::Payload::Unspecified | v1::flow_header::Payload::Bytes => Self::Bytes,
+            v1::flow_header::Payload::Http1 => Self::Http1,
+            v1::flow_header::Payload::Http2 => Self::Http2,
+        }
     }
 }
 
@@ -324,6 +325,17 @@ mod tests {
         });
         for header in [full, bare, v6, pending, named] {
             assert_eq!(FlowHeader::from_wire(&header.to_wire()), Ok(header));
+        }
+    }
+
+    #[test]
+    fn a_payload_without_a_known_name_counts_as_bytes() {
+        for payload in [0, 77] {
+            let wire = v1::FlowHeader {
+                payload,
+                ..header().to_wire()
+            };
+            assert_eq!(FlowHeader::from_wire(&wire).unwrap().payload, Payload::Bytes);
         }
     }
 

@@ -14,7 +14,6 @@
 //! identity                         the certificate of this process
 //! signals, monitor, health         when to ping a peer, and what its answers say
 //! limits, metrics                  what a peer may use, and what it has used
-//! compat                           serves earlier releases
 //! window, pace, pieces             flow control, and the sizes of writes and reads
 //! loss                             when a tunnel changes to BBR
 //! liveness, udp_idle               when silence ends a tunnel or a flow
@@ -34,7 +33,6 @@
 //! one frame, *connected* or *refused* ([`reply`]). Then payload follows. The end or reset of a stream is the
 //! end or reset of the flow's direction. A QUIC server opens streams itself; an HTTP/2 server uses streams
 //! that its client keeps open for it (`shell::h2`). A TCP flow sends only as much as it has credit for.
-//! Earlier releases have other ALPNs and no credit (`compat`).
 //!
 //! # Usage
 //!
@@ -49,7 +47,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod capsule;
-mod compat;
 pub mod control;
 mod datagrams;
 pub mod endpoint;
@@ -83,7 +80,7 @@ pub use flow::{Flow, FlowError, FlowPath};
 pub use forward::{ForwardEnd, forward, forward_counting, relay};
 pub use header::{ClientPod, FlowHeader, HeaderError, Payload};
 pub use identity::{IdentityConfig, LocalIdentity, LocalIdentityError};
-pub use limits::{FlowControl, Limits};
+pub use limits::Limits;
 pub use metrics::{Direction, Metrics, ResetReason, Transport};
 pub use reply::{Handling, Refusal};
 pub use shell::gathered::Gathered;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::compat;
 use crate::window::WINDOW_MAX;
 
 /// Timeout of a TLS or QUIC handshake: ten round trips of 200 ms and some computing time.
@@ -14,10 +13,6 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout of a dial, including handshake and hello. After this time the caller has better candidates.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a flow takes new requests if a gateway before 0.4 is on its way. That gateway announces neither a
-/// withdrawn grant nor the drain of the next gateway, which resets its flows after 25 s.
-pub const UNANNOUNCED_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// `auto`: how long to wait for TCP before QUIC is tried too: a handshake with round trips of 100 ms.
 pub const HEAD_START: Duration = Duration::from_millis(300);
@@ -79,15 +74,16 @@ pub const MANY_FLOWS: usize = 128;
 /// with more flows dials more tunnels.
 pub const FLOWS_PER_SIDECAR: usize = 1024;
 
-/// With [`FlowControl::Fixed`]: unread received bytes of a sidecar's tunnel. It has room for all its flows.
-pub(crate) const SIDECAR_WINDOW: u32 = FLOWS_PER_SIDECAR as u32 * compat::FIXED_WINDOW;
-
 /// How long a new flow waits for a stream at the peer's limit. A stream that ends is available again within a
 /// round trip.
 pub const STREAM_WAIT: Duration = Duration::from_secs(1);
 
 /// Default of the sum of the windows of all flows in a process. It has room for 32,768 flows.
 pub const WINDOW_BUDGET: usize = 512 * 1024 * 1024;
+
+/// The transport's window for one stream. Only credit ([`crate::window`]) should limit a flow, so this window has
+/// room for the delay of its updates.
+pub(crate) const STREAM_WINDOW: u32 = 2 * WINDOW_MAX;
 
 /// How often a process whose budget is short asks for unused credit.
 pub const RECLAIM_EVERY: Duration = Duration::from_secs(1);
@@ -149,39 +145,6 @@ pub const CONTROL_QUEUE: usize = 64;
 /// Queue of tunnel events per receiver. A slow receiver loses the oldest ones.
 pub const EVENT_QUEUE: usize = 64;
 
-/// What limits the bytes that a flow sends. The ALPN of a tunnel decides it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FlowControl {
-    /// Credit from the receiver ([`crate::window`]). The windows of the transport are so large that they
-    /// never limit.
-    Credit,
-    /// Fixed windows of the transport, as in releases before 0.4.
-    Fixed,
-}
-
-impl FlowControl {
-    /// The transport's window for one stream. It has room for the delay of its updates.
-    pub(crate) fn stream_window(self) -> u32 {
-        match self {
-            Self::Credit => 2 * WINDOW_MAX,
-            Self::Fixed => compat::FIXED_WINDOW,
-        }
-    }
-
-    /// The transport's window for the whole tunnel.
-    pub(crate) fn tunnel_window(self, limits: &Limits) -> u32 {
-        /// RFC 9113 §6.9.1.
-        const HTTP2_MAX: u32 = i32::MAX as u32;
-
-        match self {
-            Self::Credit => u32::try_from(2 * limits.budget)
-                .unwrap_or(u32::MAX)
-                .min(HTTP2_MAX),
-            Self::Fixed => limits.fixed_window,
-        }
-    }
-}
-
 /// The limits that an endpoint's configuration can change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -193,22 +156,26 @@ pub struct Limits {
     pub flows_per_tunnel: usize,
     /// See [`WINDOW_BUDGET`].
     pub budget: usize,
-    /// With [`FlowControl::Fixed`]: unread received bytes of one tunnel.
-    pub fixed_window: u32,
     /// See [`HANDSHAKES_MAX`].
     pub handshakes: usize,
     /// See [`HANDSHAKES_PER_SOURCE`].
     pub handshakes_per_source: usize,
     /// See [`HEADER_TIMEOUT`].
     pub header_timeout: Duration,
-    /// With [`FlowControl::Fixed`]: the time after which a reader counts as stopped.
-    pub stall_after: Duration,
-    /// With [`FlowControl::Fixed`]: flows with stopped readers in all tunnels.
-    pub stalled: usize,
     /// See [`IDLE_TIMEOUT`].
     pub idle_timeout: Duration,
     /// See [`TUNNEL_AGE_MAX`].
     pub tunnel_age: Duration,
+}
+
+impl Limits {
+    /// The transport's window for the whole tunnel. It is larger than the budget, so that only credit limits.
+    pub(crate) fn tunnel_window(&self) -> u32 {
+        /// RFC 9113 §6.9.1.
+        const HTTP2_MAX: u32 = i32::MAX as u32;
+
+        u32::try_from(2 * self.budget).unwrap_or(u32::MAX).min(HTTP2_MAX)
+    }
 }
 
 impl Default for Limits {
@@ -218,12 +185,9 @@ impl Default for Limits {
             tunnels_per_identity: TUNNELS_PER_IDENTITY,
             flows_per_tunnel: FLOWS_PER_TUNNEL,
             budget: WINDOW_BUDGET,
-            fixed_window: compat::TUNNEL_WINDOW,
             handshakes: HANDSHAKES_MAX,
             handshakes_per_source: HANDSHAKES_PER_SOURCE,
             header_timeout: HEADER_TIMEOUT,
-            stall_after: compat::STALL_AFTER,
-            stalled: compat::STALLED_PER_PROCESS,
             idle_timeout: IDLE_TIMEOUT,
             tunnel_age: TUNNEL_AGE_MAX,
         }

@@ -59,9 +59,6 @@ pub enum ResetReason {
     /// This process is stopping, and the time for draining is over.
     #[error("the process has stopped")]
     Drain,
-    /// Too many readers have stopped in a tunnel to an earlier release.
-    #[error("its reader has stopped, and too many flows of this tunnel have stopped readers")]
-    Stalled,
     /// The peer has broken the rules.
     #[error("the peer has violated the protocol")]
     ProtocolError,
@@ -113,7 +110,6 @@ pub struct Metrics {
     flows_reset: Family<ResetLabels, Counter>,
     window_bytes: Gauge,
     flows_reset_at_drain: Counter,
-    flows_reset_stalled: Counter,
     refusals_sent: Family<RefusalLabels, Counter>,
     datagrams_dropped: Counter,
 }
@@ -134,10 +130,6 @@ impl Metrics {
             flows_reset: registry.add("flows_reset", "Flows that Tombolo has reset, by reason"),
             window_bytes: registry.add("window_bytes", "The used part of the budget for unread data"),
             flows_reset_at_drain: registry.add("flows_reset_at_drain", "Flows reset at the end of a drain"),
-            flows_reset_stalled: registry.add(
-                "flows_reset_stalled",
-                "Flows reset because too many readers had stopped",
-            ),
             refusals_sent: registry.add("refusals_sent", "Refused flows of peers"),
             datagrams_dropped: registry.add(
                 "datagrams_dropped",
@@ -187,9 +179,6 @@ impl Metrics {
         self.flows_reset
             .get_or_create_owned(&ResetLabels { reason })
             .inc();
-        if reason == ResetReason::Stalled {
-            self.flows_reset_stalled.inc();
-        }
     }
 
     #[cfg(test)]

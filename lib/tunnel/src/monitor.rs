@@ -52,13 +52,6 @@ pub enum Cadence {
     Passive,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ReplicaKey {
-    Process(u64),
-    /// Releases before 0.4 do not name their process, so each tunnel counts as one.
-    Tunnel(u64),
-}
-
 /// Watches the tunnels to one peer.
 ///
 /// Call [`Monitor::tick`] at [`Monitor::deadline`], after a pong, and after a tunnel was added or removed.
@@ -66,7 +59,7 @@ enum ReplicaKey {
 pub struct Monitor {
     profile: LinkProfile,
     cadence: Cadence,
-    replicas: BTreeMap<ReplicaKey, Replica>,
+    replicas: BTreeMap<u64, Replica>,
     last_tick: Instant,
     /// The time without the pauses of this process.
     clock: Instant,
@@ -97,12 +90,9 @@ impl Monitor {
 
     /// A tunnel has opened. Later ones must have higher ids.
     pub fn add(&mut self, tunnel: u64, traits: TunnelTraits) {
-        let key = traits
-            .replica
-            .map_or(ReplicaKey::Tunnel(tunnel), ReplicaKey::Process);
         let new = || Replica::new(self.profile, self.clock);
 
-        (self.replicas.entry(key).or_insert_with(new)).add(tunnel, traits);
+        (self.replicas.entry(traits.replica).or_insert_with(new)).add(tunnel, traits);
     }
 
     /// A tunnel has closed.

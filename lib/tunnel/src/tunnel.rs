@@ -9,6 +9,7 @@ use std::time::Duration;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::{broadcast, mpsc, watch};
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_trust::SpiffeId;
 
 use crate::control::{Demand, Kind};
@@ -126,10 +127,10 @@ impl Tunnel {
         &self.0.cluster
     }
 
-    /// Identifies the peer's process among those with its identity. None for an earlier release.
+    /// Identifies the peer's process among those with its identity.
     #[must_use]
-    pub fn replica(&self) -> Option<u64> {
-        Some(self.0.peer_hello.replica).filter(|replica| *replica != 0)
+    pub fn replica(&self) -> u64 {
+        self.0.peer_hello.replica
     }
 
     /// What the probes say about the tunnel.
@@ -197,10 +198,9 @@ impl Tunnel {
         }
     }
 
-    /// Asks the peer, which has dialled this tunnel, to keep tunnels open. Earlier releases cannot be
-    /// asked.
+    /// Asks the peer, which has dialled this tunnel, to keep tunnels open.
     pub fn demand(&self, demand: Demand) {
-        if self.0.has_credit() && self.0.control.try_send(Command::Demand(demand)).is_err() {
+        if self.0.control.try_send(Command::Demand(demand)).is_err() {
             tracing::debug!(cluster = %self.cluster(), "cannot ask for tunnels: this one is closing");
         }
     }
@@ -217,9 +217,12 @@ impl Tunnel {
     fn reset_after(&self) -> Duration {
         let context = &self.0.context;
         let follows_peer = !context.reversible && *self.cluster() == context.cluster;
-        let of_peer = self.0.peer_hello.reset_after.filter(|_| follows_peer);
+        let wanted = match follows_peer {
+            true => self.0.peer_hello.reset_after,
+            false => context.reset_after,
+        };
 
-        of_peer.unwrap_or(context.reset_after).min(SILENCE_MAX)
+        wanted.min(SILENCE_MAX)
     }
 
     /// Whether the peer is a gateway or a sidecar.
@@ -327,4 +330,9 @@ impl Tunnel {
     pub fn close_as(&self, cause: ResetReason, reason: &str) {
         self.0.close(cause, reason);
     }
+}
+
+/// UDP flows have no window, because their readers drop what they cannot pass on.
+fn needs_window(protocol: Protocol) -> bool {
+    protocol != Protocol::Udp
 }

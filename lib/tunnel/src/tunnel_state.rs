@@ -1,6 +1,5 @@
 //! The state of one tunnel. Its handles, its task and its flows share it.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,19 +9,16 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::{Notify, Semaphore, broadcast, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
-use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{ClusterId, LinkProfile};
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::Seams;
 use tombolo_trust::SpiffeId;
 
-use crate::compat::STALLED_MAX;
-use crate::compat::stalls::Stalls;
 use crate::control::{Demand, Hello, Kind};
 use crate::datagrams::{Backlog, Datagrams};
 use crate::flow_table::{FlowState, FlowTable};
 use crate::health::{Fitness, Health};
-use crate::limits::{EVENT_QUEUE, FIRST_FLOWS, FLOWS_PER_SIDECAR, FlowControl, Limits, MANY_FLOWS};
+use crate::limits::{EVENT_QUEUE, FIRST_FLOWS, FLOWS_PER_SIDECAR, Limits, MANY_FLOWS};
 use crate::metrics::{Direction, Metrics, ResetReason};
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::NamedAddress;
@@ -73,8 +69,6 @@ pub(crate) struct TunnelContext {
     pub(crate) metrics: Metrics,
     pub(crate) seams: Seams,
     pub(crate) tasks: TaskTracker,
-    /// Flows with stopped readers in all tunnels, per peer.
-    pub(crate) stalls: Arc<Stalls<SpiffeId>>,
 }
 
 /// A connection whose peer is authenticated.
@@ -132,8 +126,6 @@ pub(crate) struct TunnelState {
     pub(crate) events: broadcast::Sender<TunnelEvent>,
     pub(crate) closed: watch::Sender<Option<Arc<str>>>,
     pub(crate) named: Mutex<NamedAddress>,
-    /// Flows with stopped readers.
-    pub(crate) stalls: Stalls<IpAddr>,
     /// Whether the datagram send buffer was full recently.
     pub(crate) backlog: Backlog,
     /// Limits the UDP flows that this side opens.
@@ -171,7 +163,6 @@ impl TunnelState {
         } = authenticated;
 
         let metrics = context.metrics.clone();
-        let stalls = Stalls::new(context.limits.stall_after, STALLED_MAX);
         carrier.allow_flows(allowed_flows(&context.limits, peer_hello.kind).min(FIRST_FLOWS));
         metrics.tunnel_opened(carrier.transport(), direction);
 
@@ -211,7 +202,6 @@ impl TunnelState {
             streams: Arc::new(Semaphore::new(own_flows_max(&context))),
             context,
             named: Mutex::new(named),
-            stalls,
             backlog: Backlog::default(),
         }
     }
@@ -242,15 +232,6 @@ impl TunnelState {
 
     pub(crate) fn is_silent(&self) -> bool {
         self.health.borrow().fitness == Fitness::Silent
-    }
-
-    pub(crate) fn has_credit(&self) -> bool {
-        self.carrier.flow_control() == FlowControl::Credit
-    }
-
-    /// UDP flows have no window, because their readers drop what they cannot pass on.
-    pub(crate) fn needs_window(&self, protocol: Protocol) -> bool {
-        self.has_credit() && protocol != Protocol::Udp
     }
 
     /// The round trip without queues. Zero until it is known.

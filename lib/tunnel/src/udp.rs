@@ -40,9 +40,8 @@ impl UdpFlow {
         guard.state().set_udp();
 
         // HTTP/2 limits its unsent bytes itself.
-        let tunnel = guard.tunnel();
-        let has_credit = tunnel.has_credit() && tunnel.carrier.transport() == Transport::Quic;
-        if has_credit {
+        let needs_credit = guard.tunnel().carrier.transport() == Transport::Quic;
+        if needs_credit {
             guard.state().expect_credit();
             guard.state().add_credit(UDP_STREAM_WINDOW);
         }
@@ -53,7 +52,7 @@ impl UdpFlow {
             capsules: BytesMut::new(),
             queue,
             ended: false,
-            unannounced: has_credit.then_some(0),
+            unannounced: needs_credit.then_some(0),
             guard: Arc::clone(&guard),
             _place: place,
         };

@@ -118,8 +118,8 @@ pub struct TunnelInfo {
     pub transport: Transport,
     /// Address of the peer.
     pub remote: SocketAddr,
-    /// The peer's process. None for an earlier release.
-    pub replica: Option<u64>,
+    /// The peer's process.
+    pub replica: u64,
     /// Its first health.
     pub health: Health,
 }

@@ -125,9 +125,11 @@ impl Pool {
         let view = self.view();
         let link = view.clusters.get(cluster)?;
 
-        let others = link.tunnels.iter().take(link.offer.preferred).filter(|tunnel| {
-            tunnel.replica().is_some_and(|replica| !asked.contains(&replica)) && !tunnel.is_full()
-        });
+        let others = link
+            .tunnels
+            .iter()
+            .take(link.offer.preferred)
+            .filter(|tunnel| !asked.contains(&tunnel.replica()) && !tunnel.is_full());
         let others = self.without_failing(link, others.collect());
         others
             .into_iter()
@@ -149,7 +151,7 @@ impl Pool {
     /// The peer of `tunnel` has connected a flow, which the replicas in `failed` had got before.
     pub fn on_connected(&self, tunnel: &Tunnel, failed: &BTreeSet<u64>) {
         let view = self.view();
-        let Some((link, replica)) = view.clusters.get(tunnel.cluster()).zip(tunnel.replica()) else {
+        let Some(link) = view.clusters.get(tunnel.cluster()) else {
             return;
         };
 
@@ -158,18 +160,14 @@ impl Pool {
         for other in failed {
             results.on_failure(*other, now);
         }
-        results.on_success(replica, now);
+        results.on_success(tunnel.replica(), now);
     }
 
     /// Leaves out the tunnels to replicas that do not reach the pods, unless no other remains.
     fn without_failing<'t>(&self, link: &LinkTunnels, mut tunnels: Vec<&'t Tunnel>) -> Vec<&'t Tunnel> {
         let now = self.seams.clock.now().into_std();
         let results = link.arrivals.replicas.lock();
-        let works = |tunnel: &&Tunnel| {
-            !tunnel
-                .replica()
-                .is_some_and(|replica| results.is_avoided(replica, now))
-        };
+        let works = |tunnel: &&Tunnel| !results.is_avoided(tunnel.replica(), now);
 
         if tunnels.iter().any(works) {
             tunnels.retain(works);

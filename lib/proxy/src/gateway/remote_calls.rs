@@ -67,7 +67,6 @@ pub(super) fn counted(snapshot: &Snapshot, id: &PortId, payload: Payload) -> Cou
 
     match payload {
         Payload::Http1 | Payload::Http2 => CountingUnit::Requests,
-        Payload::Unknown => CountingUnit::Nothing,
         Payload::Bytes if export.remote_calls.cap_per_pod().is_none() => CountingUnit::Nothing,
         // The idle connections of a pool are no load.
         Payload::Bytes if app_protocol(port) == AppProtocol::Http => CountingUnit::Requests,
@@ -107,7 +106,7 @@ pub(super) async fn open(
     let spoken = match route.payload {
         Payload::Http1 => Spoken::Http(Version::Http1),
         Payload::Http2 => Spoken::Http(Version::Http2),
-        Payload::Bytes | Payload::Unknown => {
+        Payload::Bytes => {
             let spoken;
             (stream, connected.backend, spoken) = tokio::select! {
                 first = detect::first_speaker(stream, connected.backend, valid_requests()) => first?,

@@ -15,7 +15,7 @@ use tombolo_daemon::seam::net::DialOptions;
 use tombolo_trust::Permit;
 
 use super::Inner;
-use crate::limits::{DIAL_TIMEOUT, FlowControl};
+use crate::limits::DIAL_TIMEOUT;
 use crate::metrics::{Direction, Transport};
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::{CutStream, canonical};
@@ -175,18 +175,11 @@ async fn connect_quic(inner: &Inner, address: SocketAddr, expect: &ClusterId) ->
         Arc::clone(&inner.cut),
     )?;
 
-    let dial = async |flow_control| {
-        let permit = Permit::Gateway(expect.clone());
-        let tls = inner.identity.client_tls(permit, &[quic::protocol(flow_control)]);
-        let random = inner.seams.entropy.rng().random();
-        let config = quic::client_config(tls, flow_control, &inner.limits, random)?;
-        io::Result::Ok((quic::dial(&endpoint, address, config).await?, flow_control))
-    };
-
-    let (connection, flow_control) = match dial(inner.flow_control).await {
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => dial(FlowControl::Fixed).await?,
-        connected => connected?,
-    };
+    let permit = Permit::Gateway(expect.clone());
+    let tls = inner.identity.client_tls(permit, &[quic::ALPN]);
+    let random = inner.seams.entropy.rng().random();
+    let config = quic::client_config(tls, &inner.limits, random)?;
+    let connection = quic::dial(&endpoint, address, config).await?;
 
     let chain = quic::peer_chain(&connection);
     Ok((
@@ -194,7 +187,6 @@ async fn connect_quic(inner: &Inner, address: SocketAddr, expect: &ClusterId) ->
         Carrier::Quic {
             turns: Turns::of_quic(),
             connection,
-            flow_control,
             socket,
         },
     ))
@@ -222,11 +214,7 @@ async fn connect_h2(
     let stream = ReadAhead::new(CutStream::new(stream, Arc::clone(&inner.cut), cluster));
 
     let permit = Permit::Gateway(expect.clone());
-    let connector = TlsConnector::from(
-        inner
-            .identity
-            .client_tls(permit, h2::protocols(inner.flow_control)),
-    );
+    let connector = TlsConnector::from(inner.identity.client_tls(permit, &[h2::ALPN]));
     // The verifier checks the SPIFFE id, not this name. The name is not sent either.
     let tls = connector.connect(ServerName::from(address.ip()), stream).await?;
     let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().to_vec();

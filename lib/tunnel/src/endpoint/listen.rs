@@ -16,8 +16,7 @@ use tombolo_daemon::seam::net::{ACCEPT_PAUSE, Listener, Stream};
 use tombolo_trust::CertificateDer;
 
 use super::{BindError, Inner, dialler_permit};
-use crate::identity::LocalIdentity;
-use crate::limits::{FlowControl, HANDSHAKE_TIMEOUT, Limits};
+use crate::limits::HANDSHAKE_TIMEOUT;
 use crate::metrics::Direction;
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::{CutSet, CutStream, canonical};
@@ -41,13 +40,13 @@ pub(super) struct Sockets {
     pub(super) tcp: Listener,
     /// None while an earlier process has the UDP port.
     pub(super) quic: Option<QuicEndpoint>,
-    pub(super) configs: QuicConfigs,
+    pub(super) quic_config: Arc<quinn::ServerConfig>,
 }
 
 impl Sockets {
     pub(super) async fn bind(
         wanted: SocketAddr,
-        configs: QuicConfigs,
+        quic_config: quinn::ServerConfig,
         waits_for_udp: bool,
         seams: &Seams,
         cut: &Arc<CutSet>,
@@ -60,7 +59,7 @@ impl Sockets {
             let address = tcp.local_addr().map_err(BindError::Tcp)?;
             ports_left -= 1;
 
-            let server = quinn::ServerConfig::clone(&configs.fixed);
+            let server = quic_config.clone();
             let may_choose = wanted.port() == 0 && ports_left > 0;
             let quic = match quic::listen(address, seams.network.as_ref(), server, Arc::clone(cut)) {
                 Ok(quic) => Some(quic),
@@ -73,44 +72,15 @@ impl Sockets {
                 address,
                 tcp,
                 quic,
-                configs,
+                quic_config: Arc::new(quic_config),
             });
         }
     }
 }
 
-/// The protocol and the windows for each kind of dialler.
-pub(super) struct QuicConfigs {
-    credit: Option<Arc<quinn::ServerConfig>>,
-    fixed: Arc<quinn::ServerConfig>,
-}
-
-impl QuicConfigs {
-    pub(super) fn new(identity: &LocalIdentity, newest: FlowControl, limits: &Limits) -> io::Result<Self> {
-        let config = |flow_control| {
-            let tls = identity.server_tls(dialler_permit(), &[quic::protocol(flow_control)]);
-            quic::server_config(tls, flow_control, limits).map(Arc::new)
-        };
-
-        Ok(Self {
-            credit: (newest == FlowControl::Credit)
-                .then(|| config(newest))
-                .transpose()?,
-            fixed: config(FlowControl::Fixed)?,
-        })
-    }
-
-    fn choose(&self, incoming: &quinn::Incoming) -> (FlowControl, Arc<quinn::ServerConfig>) {
-        match (quic::expected(incoming), &self.credit) {
-            (FlowControl::Credit, Some(config)) => (FlowControl::Credit, Arc::clone(config)),
-            _ => (FlowControl::Fixed, Arc::clone(&self.fixed)),
-        }
-    }
-}
-
 /// Accepts QUIC connections until the endpoint closes.
-pub(super) async fn accept_quic(inner: Arc<Inner>, address: SocketAddr, configs: QuicConfigs) {
-    let QuicEndpoint { endpoint, socket } = wait_for_udp_port(&inner, address, &configs).await;
+pub(super) async fn accept_quic(inner: Arc<Inner>, address: SocketAddr, config: Arc<quinn::ServerConfig>) {
+    let QuicEndpoint { endpoint, socket } = wait_for_udp_port(&inner, address, &config).await;
 
     while let Some(incoming) = endpoint.accept().await {
         let remote = incoming.remote_address();
@@ -133,7 +103,8 @@ pub(super) async fn accept_quic(inner: Arc<Inner>, address: SocketAddr, configs:
             }
         };
 
-        let (flow_control, config) = configs.choose(&incoming);
+        // A drain may remove the configuration of the endpoint before the task runs.
+        let config = Arc::clone(&config);
         let socket = Arc::clone(&socket);
         inner.spawn(|inner| async move {
             let generation = inner.identity.generation();
@@ -149,7 +120,6 @@ pub(super) async fn accept_quic(inner: Arc<Inner>, address: SocketAddr, configs:
                     Carrier::Quic {
                         turns: Turns::of_quic(),
                         connection,
-                        flow_control,
                         socket,
                     },
                 ))
@@ -166,7 +136,7 @@ pub(super) async fn accept_quic(inner: Arc<Inner>, address: SocketAddr, configs:
     }
 }
 
-async fn wait_for_udp_port(inner: &Inner, address: SocketAddr, configs: &QuicConfigs) -> QuicEndpoint {
+async fn wait_for_udp_port(inner: &Inner, address: SocketAddr, config: &quinn::ServerConfig) -> QuicEndpoint {
     let failures = LogLimit::default();
 
     loop {
@@ -174,7 +144,7 @@ async fn wait_for_udp_port(inner: &Inner, address: SocketAddr, configs: &QuicCon
             return endpoint.clone();
         }
 
-        let server = quinn::ServerConfig::clone(&configs.fixed);
+        let server = config.clone();
         match quic::listen(address, inner.seams.network.as_ref(), server, Arc::clone(&inner.cut)) {
             Ok(endpoint) => return inner.quic.get_or_init(|| endpoint).clone(),
             Err(error) => failures.write(inner.seams.clock.now(), |_| {
@@ -236,11 +206,7 @@ fn decide(inner: &Inner, incoming: &quinn::Incoming) -> Decision {
 
 /// Accepts TCP connections until the endpoint closes.
 pub(super) async fn accept_h2(inner: Arc<Inner>, listener: Listener) {
-    let acceptor = TlsAcceptor::from(
-        inner
-            .identity
-            .server_tls(dialler_permit(), h2::protocols(inner.flow_control)),
-    );
+    let acceptor = TlsAcceptor::from(inner.identity.server_tls(dialler_permit(), &[h2::ALPN]));
     let turn = Arc::new(Mutex::new(()));
 
     loop {

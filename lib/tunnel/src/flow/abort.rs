@@ -23,8 +23,7 @@ const LINGER: Duration = Duration::from_secs(1);
 const ROUND_TRIPS: u32 = 4;
 
 impl Flow {
-    /// Ends both directions. The peer can read what was written, and then sees a reset. An earlier release
-    /// sees it at once.
+    /// Ends both directions. The peer can read what was written, and then sees a reset.
     pub fn abort(self: Box<Self>) {
         let state = self.guard.state();
         let sent = state.sent.load(Ordering::Relaxed) + u64::from(self.send.is_finished());

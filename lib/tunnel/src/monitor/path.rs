@@ -18,8 +18,8 @@ const IDLE_PING_EVERY: Duration = Duration::from_secs(15);
 /// What never changes about a tunnel.
 #[derive(Debug, Clone, Copy)]
 pub struct TunnelTraits {
-    /// The peer's process. None for a release before 0.4.
-    pub replica: Option<u64>,
+    /// The peer's process.
+    pub replica: u64,
     /// The transport.
     pub transport: Transport,
     /// Which side has dialled.

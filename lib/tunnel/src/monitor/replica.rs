@@ -225,7 +225,7 @@ impl Replica {
             LinkState::Suspect | LinkState::Down => Fitness::Silent,
         };
         let is_lost = path.is_bypassed && silence >= self.tracker.down_after();
-        let is_probe = has_probes && path.is_tcp() && path.traits.replica.is_some();
+        let is_probe = has_probes && path.is_tcp();
         let is_doubted = link.state == LinkState::Up && self.silence() >= self.answer_time();
 
         Health {

@@ -13,7 +13,6 @@ use super::cut::canonical;
 use super::h2::H2Carrier;
 use super::halves::{RecvHalf, SendHalf, Stream};
 use super::quic::{QuicSocket, acknowledged};
-use crate::limits::FlowControl;
 use crate::metrics::Transport;
 use crate::turns::Turns;
 
@@ -24,7 +23,6 @@ const CLOSED: VarInt = VarInt::from_u32(0);
 pub(crate) enum Carrier {
     Quic {
         connection: quinn::Connection,
-        flow_control: FlowControl,
         socket: Arc<QuicSocket>,
         turns: Turns,
     },
@@ -60,13 +58,6 @@ impl Carrier {
         match self {
             Self::Quic { .. } => Transport::Quic,
             Self::H2(_) => Transport::H2,
-        }
-    }
-
-    pub(crate) fn flow_control(&self) -> FlowControl {
-        match self {
-            Self::Quic { flow_control, .. } => *flow_control,
-            Self::H2(connection) => connection.flow_control(),
         }
     }
 
@@ -117,8 +108,6 @@ impl Carrier {
     /// The queue in which transfers must wait now, if any.
     pub(crate) fn turns(&self) -> Option<&Turns> {
         match self {
-            // A reader that stops would keep its turn.
-            _ if self.flow_control() == FlowControl::Fixed => None,
             Self::Quic { turns, .. } => Some(turns),
             Self::H2(connection) => connection.turns(),
         }

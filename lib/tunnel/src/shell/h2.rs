@@ -37,14 +37,13 @@ use super::halves::{RecvHalf, SendHalf, h2_error};
 use super::hold::Hold;
 use super::paced::{BatchSize, BbrRefusal, PacedStream, SocketAddresses};
 use super::read_ahead::ReadAhead;
-use crate::compat;
-use crate::limits::{CLOSE_TIMEOUT, FlowControl, Limits, PARKED_STREAMS, SEND_BUFFER};
+use crate::limits::{CLOSE_TIMEOUT, Limits, PARKED_STREAMS, SEND_BUFFER, STREAM_WINDOW};
 use crate::pace::{BATCH_MAX, BATCH_USUAL};
 use crate::turns::Turns;
 use crate::when_woken::when_woken;
 
 /// The protocol of the TLS handshake (RFC 7301).
-const ALPN: &[u8] = b"tombolo-h2/2";
+pub(crate) const ALPN: &[u8] = b"tombolo-h2/2";
 
 /// Request header with the purpose of a CONNECT.
 const STREAM_HEADER: &str = "tombolo-stream";
@@ -78,18 +77,10 @@ const PARK_PAUSE: Duration = Duration::from_secs(1);
 /// The TLS connection below HTTP/2.
 pub(crate) type Tls = TlsStream<ReadAhead<CutStream>>;
 
-/// The protocols that a side offers, best first.
-pub(crate) fn protocols(newest: FlowControl) -> &'static [&'static [u8]] {
-    match newest {
-        FlowControl::Credit => &[ALPN, compat::H2_ALPN],
-        FlowControl::Fixed => &[compat::H2_ALPN],
-    }
-}
-
-fn negotiated(tls: &Tls) -> io::Result<FlowControl> {
+/// TLS lets a handshake succeed if one side names no protocol.
+fn check_protocol(tls: &Tls) -> io::Result<()> {
     match tls.get_ref().1.alpn_protocol() {
-        Some(ALPN) => Ok(FlowControl::Credit),
-        Some(compat::H2_ALPN) => Ok(FlowControl::Fixed),
+        Some(ALPN) => Ok(()),
         _ => Err(io::Error::other(
             "the peer did not select HTTP/2 for this connection (ALPN)",
         )),
@@ -115,7 +106,6 @@ fn gathered(mut tls: Tls, batch: &BatchSize) -> Gathered<Tls> {
 #[derive(Debug)]
 pub(crate) struct H2Carrier {
     remote: SocketAddr,
-    flow_control: FlowControl,
     reads: Arc<AtomicU64>,
     batch: BatchSize,
     hold: Hold,
@@ -146,7 +136,8 @@ impl H2Carrier {
         reversible: bool,
         tasks: &TaskTracker,
     ) -> io::Result<Self> {
-        let flow_control = negotiated(&tls)?;
+        check_protocol(&tls)?;
+
         let reads = tls.get_ref().0.get_ref().reads();
         let batch = socket(&tls).batch();
         let hold = socket(&tls).hold();
@@ -154,7 +145,7 @@ impl H2Carrier {
         let bbr_refusal = socket(&tls).bbr_refusal();
         let io = gathered(tls, &batch);
 
-        let handshake = client_settings(flow_control, limits).handshake(io.clone());
+        let handshake = client_settings(limits).handshake(io.clone());
         let (requests, mut connection) = io.drive(handshake).await.map_err(h2_error)?;
         let pings = parking_lot::Mutex::new(connection.ping_pong());
 
@@ -191,7 +182,6 @@ impl H2Carrier {
 
         Ok(Self {
             remote,
-            flow_control,
             reads,
             batch,
             hold,
@@ -213,7 +203,8 @@ impl H2Carrier {
         limits: &Limits,
         tasks: &TaskTracker,
     ) -> io::Result<Self> {
-        let flow_control = negotiated(&tls)?;
+        check_protocol(&tls)?;
+
         let reads = tls.get_ref().0.get_ref().reads();
         let streams = limits.flows_per_tunnel + PARKED_STREAMS + 1;
         let batch = socket(&tls).batch();
@@ -222,7 +213,7 @@ impl H2Carrier {
         let bbr_refusal = socket(&tls).bbr_refusal();
         let io = gathered(tls, &batch);
 
-        let handshake = server_settings(flow_control, limits, streams).handshake::<_, Bytes>(io.clone());
+        let handshake = server_settings(limits, streams).handshake::<_, Bytes>(io.clone());
         let mut connection = io.drive(handshake).await.map_err(h2_error)?;
         let pings = parking_lot::Mutex::new(connection.ping_pong());
 
@@ -236,7 +227,6 @@ impl H2Carrier {
 
         Ok(Self {
             remote,
-            flow_control,
             reads,
             batch,
             hold,
@@ -253,10 +243,6 @@ impl H2Carrier {
 
     pub(crate) fn remote_addr(&self) -> SocketAddr {
         self.remote
-    }
-
-    pub(crate) fn flow_control(&self) -> FlowControl {
-        self.flow_control
     }
 
     /// A number that grows whenever something arrives.
@@ -337,11 +323,11 @@ impl Drop for H2Carrier {
     }
 }
 
-fn client_settings(flow_control: FlowControl, limits: &Limits) -> h2::client::Builder {
+fn client_settings(limits: &Limits) -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();
     builder
-        .initial_window_size(flow_control.stream_window())
-        .initial_connection_window_size(flow_control.tunnel_window(limits))
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(limits.tunnel_window())
         .max_frame_size(FRAME_MAX)
         .max_header_list_size(HEADER_LIST_MAX)
         .max_send_buffer_size(SEND_BUFFER)
@@ -354,11 +340,11 @@ fn client_settings(flow_control: FlowControl, limits: &Limits) -> h2::client::Bu
     builder
 }
 
-fn server_settings(flow_control: FlowControl, limits: &Limits, streams: usize) -> h2::server::Builder {
+fn server_settings(limits: &Limits, streams: usize) -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
     builder
-        .initial_window_size(flow_control.stream_window())
-        .initial_connection_window_size(flow_control.tunnel_window(limits))
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(limits.tunnel_window())
         .max_frame_size(FRAME_MAX)
         .max_header_list_size(HEADER_LIST_MAX)
         .max_send_buffer_size(SEND_BUFFER)

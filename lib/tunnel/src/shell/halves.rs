@@ -167,8 +167,8 @@ impl SendHalf {
     }
 
     /// Resolves when the peer stops reading before this side has finished. On QUIC, call it only after the
-    /// peer has finished, and use [`RecvHalf::is_reset`] before that: after this call, quinn keeps the state
-    /// of a stream that this side resets until the connection closes.
+    /// peer has finished: after this call, quinn keeps the state of a stream that this side resets until the
+    /// connection closes.
     pub(crate) async fn stopped(&mut self) {
         match &mut self.sink {
             Sink::Quic { stream, stopped } => {
@@ -315,16 +315,6 @@ impl RecvHalf {
                 release(stream, data.len())?;
                 Poll::Ready(Ok(Some(data)))
             }
-        }
-    }
-
-    /// Waits until the peer resets its direction or the connection is lost, and then returns true, even if
-    /// there is unread data. Returns false once the direction has ended, and at once on HTTP/2, where
-    /// [`SendHalf::stopped`] reports both. Cancel-safe.
-    pub(crate) async fn is_reset(&mut self) -> bool {
-        match &mut self.source {
-            Source::Quic(stream) if !self.ended => !matches!(stream.received_reset().await, Ok(None)),
-            Source::Quic(_) | Source::H2(_) => false,
         }
     }
 

@@ -13,10 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{
-    Connection, ConnectionError, ConnectionId, Endpoint, IdleTimeout, MtuDiscoveryConfig, TransportConfig,
-    TransportErrorCode, VarInt,
-};
+use quinn::{Connection, ConnectionId, Endpoint, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use rustls_pki_types::CertificateDer;
 use socket2::SockRef;
 use tokio::net::UdpSocket;
@@ -26,22 +23,17 @@ pub(crate) use self::congestion::acknowledged;
 use self::runtime::DeferringRuntime;
 pub(crate) use self::socket::QuicSocket;
 use super::cut::{CutSet, CutSocket};
-use crate::compat;
 use crate::limits::{
-    DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, FlowControl, KEEPALIVE_EVERY, Limits, SEND_WINDOW,
+    DATAGRAM_BUFFER, DATAGRAM_SEND_BUFFER, KEEPALIVE_EVERY, Limits, SEND_WINDOW, STREAM_WINDOW,
 };
 use crate::metrics::Direction;
 
 /// The protocol of the TLS handshake (RFC 7301). Change it only for what the hello's version cannot
 /// negotiate.
-const ALPN: &[u8] = b"tombolo/2";
+pub(crate) const ALPN: &[u8] = b"tombolo/2";
 
-/// Length of the first connection id of a dialler that offers [`ALPN`]. Earlier releases choose 20 bytes. A
-/// listener must choose its windows before it sees the protocol, and this tells it which one to expect.
+/// Length of a dialler's first connection id. With any other length, a 0.7 gateway refuses [`ALPN`].
 const FIRST_ID_LEN: usize = 16;
-
-/// The TLS alert `no_application_protocol` (RFC 7301 §3.2).
-const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// The verifier checks the SPIFFE id, not this name. The name is not sent either.
 const SERVER_NAME: &str = "tombolo.internal";
@@ -73,22 +65,6 @@ const UNI_STREAMS: u32 = 0;
 pub(crate) struct QuicEndpoint {
     pub(crate) endpoint: Endpoint,
     pub(crate) socket: Arc<QuicSocket>,
-}
-
-/// The only protocol that a side offers in one handshake, because the windows belong to it.
-pub(crate) fn protocol(flow_control: FlowControl) -> &'static [u8] {
-    match flow_control {
-        FlowControl::Credit => ALPN,
-        FlowControl::Fixed => compat::QUIC_ALPN,
-    }
-}
-
-/// What the dialler of a new connection will offer.
-pub(crate) fn expected(incoming: &quinn::Incoming) -> FlowControl {
-    match incoming.orig_dst_cid().len() {
-        FIRST_ID_LEN => FlowControl::Credit,
-        _ => FlowControl::Fixed,
-    }
 }
 
 /// Opens the endpoint that listens.
@@ -154,12 +130,11 @@ fn with_buffers(socket: UdpSocket) -> io::Result<std::net::UdpSocket> {
 
 pub(crate) fn server_config(
     tls: Arc<rustls::ServerConfig>,
-    flow_control: FlowControl,
     limits: &Limits,
 ) -> io::Result<quinn::ServerConfig> {
     let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    config.transport_config(transport_config(flow_control, limits, Direction::Inbound));
+    config.transport_config(transport_config(limits, Direction::Inbound));
     config.max_incoming(limits.handshakes);
     Ok(config)
 }
@@ -167,30 +142,22 @@ pub(crate) fn server_config(
 /// `random` becomes the first connection id, which must be unpredictable (RFC 9000 §7.2).
 pub(crate) fn client_config(
     tls: Arc<rustls::ClientConfig>,
-    flow_control: FlowControl,
     limits: &Limits,
     random: [u8; FIRST_ID_LEN],
 ) -> io::Result<quinn::ClientConfig> {
     let crypto = QuicClientConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-    config.transport_config(transport_config(flow_control, limits, Direction::Outbound));
-
-    if flow_control == FlowControl::Credit {
-        config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&random)));
-    }
+    config.transport_config(transport_config(limits, Direction::Outbound));
+    config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&random)));
     Ok(config)
 }
 
-fn transport_config(
-    flow_control: FlowControl,
-    limits: &Limits,
-    direction: Direction,
-) -> Arc<TransportConfig> {
+fn transport_config(limits: &Limits, direction: Direction) -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
     transport.max_concurrent_bidi_streams(VarInt::from_u32(FIRST_STREAMS));
     transport.max_concurrent_uni_streams(VarInt::from_u32(UNI_STREAMS));
-    transport.stream_receive_window(VarInt::from_u32(flow_control.stream_window()));
-    transport.receive_window(VarInt::from_u32(flow_control.tunnel_window(limits)));
+    transport.stream_receive_window(VarInt::from_u32(STREAM_WINDOW));
+    transport.receive_window(VarInt::from_u32(limits.tunnel_window()));
     transport.send_window(SEND_WINDOW);
     transport.datagram_receive_buffer_size(Some(DATAGRAM_BUFFER));
     transport.datagram_send_buffer_size(DATAGRAM_SEND_BUFFER);
@@ -211,23 +178,14 @@ fn transport_config(
     Arc::new(transport)
 }
 
-/// Dials and authenticates. Dropping the future cancels the dial. The error has the kind `Unsupported` if the
-/// peer does not know the protocol.
+/// Dials and authenticates. Dropping the future cancels the dial.
 pub(crate) async fn dial(
     endpoint: &Endpoint,
     address: SocketAddr,
     config: quinn::ClientConfig,
 ) -> io::Result<Connection> {
     let connecting = endpoint.connect_with(config, address, SERVER_NAME);
-
-    match connecting.map_err(io::Error::other)?.await {
-        Err(ConnectionError::ConnectionClosed(close))
-            if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) =>
-        {
-            Err(io::Error::new(io::ErrorKind::Unsupported, close.to_string()))
-        }
-        connected => Ok(connected?),
-    }
+    Ok(connecting.map_err(io::Error::other)?.await?)
 }
 
 /// The peer's certificate chain.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::site::{Site, World, choice, run, until};
 use crate::Transport;
-use crate::limits::{DIAL_TIMEOUT, FlowControl, HANDSHAKE_TIMEOUT, Limits, UNVALIDATED_PER_SOURCE};
+use crate::limits::{DIAL_TIMEOUT, HANDSHAKE_TIMEOUT, Limits, UNVALIDATED_PER_SOURCE};
 use crate::shell::quic;
 
 /// Loopback addresses that only the flooding clients use.
@@ -151,10 +151,9 @@ async fn unfinished_quic_handshakes_of_a_forged_address_do_not_block_others() {
             runtime,
         );
         let flooder = flooder.unwrap();
-        let tls = west.identity.client_tls(
-            tombolo_trust::Permit::any_identity(),
-            &[quic::protocol(FlowControl::Credit)],
-        );
+        let tls = west
+            .identity
+            .client_tls(tombolo_trust::Permit::any_identity(), &[quic::ALPN]);
         let mut handshakes = tokio::task::JoinSet::new();
         for _ in 0..2 * limits.handshakes {
             let flooder = flooder.clone();
@@ -238,10 +237,9 @@ async fn connections_closed_by_their_first_packet_count_until_quinn_drops_them()
             runtime,
         )
         .unwrap();
-        let tls = west.identity.client_tls(
-            tombolo_trust::Permit::any_identity(),
-            &[quic::protocol(FlowControl::Credit)],
-        );
+        let tls = west
+            .identity
+            .client_tls(tombolo_trust::Permit::any_identity(), &[quic::ALPN]);
         let slots = || east.endpoint.handshakes_under_way();
         for dialled in 1..=3 {
             muted.muted.store(true, Ordering::SeqCst);
@@ -266,5 +264,5 @@ async fn connections_closed_by_their_first_packet_count_until_quinn_drops_them()
 
 fn client_config(tls: Arc<rustls::ClientConfig>) -> quinn::ClientConfig {
     let random = rand::RngExt::random(&mut tombolo_daemon::Seams::host().entropy.rng());
-    quic::client_config(tls, FlowControl::Credit, &Limits::default(), random).unwrap()
+    quic::client_config(tls, &Limits::default(), random).unwrap()
 }

@@ -1,17 +1,17 @@
-//! Flow control by credit, and tunnels to releases without it.
+//! Flow control by credit.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::interval;
 
-use super::floods::{endless_backend, stopped_reader};
 use super::on_both_transports;
-use super::site::{Pair, Site, World, choice, loopback, pattern};
+use super::site::{Pair, Site, loopback, pattern};
 use crate::window::WINDOW_MIN;
-use crate::{FlowControl, OpenError, Refusal, ResetReason, Transport};
+use crate::{OpenError, Refusal, ResetReason, Transport, Tunnel, forward};
 
 const MIB: usize = 1024 * 1024;
 
@@ -22,16 +22,11 @@ on_both_transports!(
     a_writer_without_credit_learns_of_a_reset,
     a_flow_that_ignores_its_credit_is_reset,
     a_reset_ends_a_flow_whose_reader_is_behind,
-    each_side_can_be_of_an_earlier_release,
 );
 
 async fn stopped_readers_stay_and_block_no_other_flow(transport: Transport) {
     const STOPPED: usize = 100;
-    let pair = Pair::adjusted(transport, |config| {
-        config.limits.budget = 16 * MIB;
-        config.limits.stall_after = Duration::from_millis(10);
-    })
-    .await;
+    let pair = Pair::adjusted(transport, |config| config.limits.budget = 16 * MIB).await;
     let backend = endless_backend().await;
 
     let mut stopped = Vec::new();
@@ -137,28 +132,46 @@ async fn a_reset_ends_a_flow_whose_reader_is_behind(transport: Transport) {
     pair.inbound.no_flows().await;
 }
 
-async fn each_side_can_be_of_an_earlier_release(transport: Transport) {
-    use FlowControl::{Credit, Fixed};
+/// A client that never reads, with small buffers.
+async fn stopped_reader(west: &Site, tunnel: &Tunnel, backend: &EndlessBackend) -> TcpStream {
+    let header = west.header("tcp", backend.port);
+    let flow = tunnel.open(&header).await.unwrap();
+    let entry = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(16 * 1024).unwrap();
+    let (client, accepted) = tokio::join!(socket.connect(entry.local_addr().unwrap()), entry.accept());
+    let local = accepted.unwrap().0;
+    socket2::SockRef::from(&local)
+        .set_send_buffer_size(16 * 1024)
+        .unwrap();
+    tokio::spawn(forward(local.into(), flow));
+    client.unwrap()
+}
 
-    for (dialler, listener) in [(Credit, Fixed), (Fixed, Credit), (Credit, Credit)] {
-        let world = World::new();
-        let west = Site::start(&world, "west", |config| config.flow_control = dialler).await;
-        let mut east = Site::start(&world, "east", |config| config.flow_control = listener).await;
-        let dialled = west
-            .endpoint
-            .dial(east.addr(), &east.member.cluster, choice(transport));
-        let outbound = dialled.await.unwrap();
-        let inbound = east.tunnel().await;
+/// A backend that sends without end to every client.
+struct EndlessBackend {
+    port: u16,
+    _turn: MutexGuard<'static, ()>,
+}
 
-        for (tunnel, site) in [(outbound, &west), (inbound, &east)] {
-            assert_eq!(tunnel.state().has_credit(), dialler == listener);
+/// Only one test has this backend at a time, because their stopped readers together would need more than 1,024 files.
+async fn endless_backend() -> EndlessBackend {
+    static TURN: Mutex<()> = Mutex::new(());
 
-            let sent = pattern(3 * MIB);
-            let mut received = vec![0; sent.len()];
-            let (mut reader, mut writer) =
-                tokio::io::split(tunnel.open(&site.header("echo", 1)).await.unwrap());
-            tokio::try_join!(writer.write_all(&sent), reader.read_exact(&mut received)).unwrap();
-            assert!(received == sent);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let piece = vec![7; 256 * 1024];
+                while stream.write_all(&piece).await.is_ok() {}
+            });
         }
+    });
+
+    // The clock of the test does not move while its thread is blocked.
+    EndlessBackend {
+        port,
+        _turn: TURN.lock(),
     }
 }

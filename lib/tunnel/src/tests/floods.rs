@@ -1,139 +1,18 @@
-//! Peers that use too much of a tunnel: flows with stopped readers in tunnels without credit, and floods of
-//! datagrams.
+//! Peers that flood a tunnel with datagrams.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
-use tombolo_clusterset::LinkProfile;
 use tombolo_clusterset::model::endpoint::Protocol;
 
-use super::on_both_transports;
-use super::site::{Pair, Site, TEST_TIMEOUT, World, choice, next_pong, pattern, run};
-use crate::compat::STALLED_MAX;
+use super::site::{Site, TEST_TIMEOUT, World, choice, pattern, run};
 use crate::limits::CAPSULE_WAIT;
-use crate::{EndpointConfig, FlowControl, FlowHeader, Transport, Tunnel, forward};
-
-/// An operation that takes longer than this is blocked by a full window.
-const FULL_AFTER: Duration = Duration::from_millis(500);
-
-/// Earlier releases close a tunnel without an answer after this time.
-const DOWN_AFTER: Duration = LinkProfile::LAN.down_after;
-
-on_both_transports!(
-    stopped_readers_do_not_block_others,
-    stopped_readers_are_limited_over_all_tunnels,
-    a_full_window_does_not_close_the_tunnel,
-);
-
-async fn without_credit(transport: Transport, adjust: impl Fn(&mut EndpointConfig)) -> Pair {
-    Pair::adjusted(transport, |config| {
-        config.flow_control = FlowControl::Fixed;
-        adjust(config);
-    })
-    .await
-}
-
-/// A client that never reads, with small buffers.
-pub(super) async fn stopped_reader(west: &Site, tunnel: &Tunnel, backend: &EndlessBackend) -> TcpStream {
-    let header = west.header("tcp", backend.port);
-    let flow = tunnel.open(&header).await.unwrap();
-    let entry = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.set_recv_buffer_size(16 * 1024).unwrap();
-    let (client, accepted) = tokio::join!(socket.connect(entry.local_addr().unwrap()), entry.accept());
-    let local = accepted.unwrap().0;
-    socket2::SockRef::from(&local)
-        .set_send_buffer_size(16 * 1024)
-        .unwrap();
-    tokio::spawn(forward(local.into(), flow));
-    client.unwrap()
-}
-
-/// A backend that sends without end to every client.
-pub(super) struct EndlessBackend {
-    port: u16,
-    _turn: MutexGuard<'static, ()>,
-}
-
-/// Only one test has this backend at a time, because their stopped readers together would need more than 1,024 files.
-pub(super) async fn endless_backend() -> EndlessBackend {
-    static TURN: Mutex<()> = Mutex::new(());
-
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                let piece = vec![7; 256 * 1024];
-                while stream.write_all(&piece).await.is_ok() {}
-            });
-        }
-    });
-
-    // The clock of the test does not move while its thread is blocked.
-    EndlessBackend {
-        port,
-        _turn: TURN.lock(),
-    }
-}
-
-async fn stopped_readers_do_not_block_others(transport: Transport) {
-    let adjust = |config: &mut EndpointConfig| config.limits.stall_after = Duration::from_millis(300);
-    let pair = without_credit(transport, adjust).await;
-    let backend = endless_backend().await;
-    let mut stopped = Vec::new();
-    for _ in 0..3 * STALLED_MAX {
-        stopped.push(stopped_reader(&pair.west, &pair.tunnel, &backend).await);
-    }
-    // Other flows must continue, although the window fills up.
-    let until_reset = async {
-        while pair.tunnel.open_flows() > STALLED_MAX {
-            pair.assert_carries().await;
-        }
-    };
-    timeout(TEST_TIMEOUT / 2, until_reset)
-        .await
-        .expect("stopped readers block the others");
-    pair.assert_carries().await;
-    assert!(
-        pair.tunnel.open_flows() >= STALLED_MAX / 2,
-        "stopped readers below the limit keep their flows"
-    );
-    drop(stopped);
-}
-
-/// One identity may have many tunnels, and each tunnel has its own limit.
-async fn stopped_readers_are_limited_over_all_tunnels(transport: Transport) {
-    const STALLED: usize = 4;
-    let adjust = |config: &mut EndpointConfig| {
-        config.limits.stall_after = Duration::from_millis(300);
-        config.limits.stalled = STALLED;
-    };
-    let pair = without_credit(transport, adjust).await;
-    let choice = choice(transport);
-    let dialled = pair
-        .west
-        .endpoint
-        .dial(pair.east.addr(), &pair.east.member.cluster, choice);
-    let second = dialled.await.unwrap();
-    let backend = endless_backend().await;
-    let mut stopped = Vec::new();
-    for _ in 0..STALLED {
-        for tunnel in [&pair.tunnel, &second] {
-            stopped.push(stopped_reader(&pair.west, tunnel, &backend).await);
-        }
-    }
-    while pair.tunnel.open_flows() + second.open_flows() > STALLED {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    drop(stopped);
-}
+use crate::{FlowHeader, Transport, Tunnel};
 
 /// A path to `to` that forwards one packet per `every`, queues 64 packets, and drops the rest.
 async fn narrow_path(to: SocketAddr, every: Duration) -> SocketAddr {
@@ -259,31 +138,4 @@ async fn a_udp_flow_faster_than_its_path_loses_payloads_but_stays_open() {
         assert!(ended.is_err(), "the flow ended because of a full path");
     };
     run(case).await;
-}
-
-/// Many slow readers fill the window, but none is slow enough to be reset.
-async fn a_full_window_does_not_close_the_tunnel(transport: Transport) {
-    let adjust = |config: &mut EndpointConfig| config.limits.stall_after = 10 * TEST_TIMEOUT;
-    let pair = without_credit(transport, adjust).await;
-    let backend = endless_backend().await;
-    let mut stopped = Vec::new();
-    // A full window also blocks the replies to new flows.
-    let until_full = async {
-        while timeout(FULL_AFTER, pair.assert_carries()).await.is_ok() {
-            let reader = timeout(FULL_AFTER, stopped_reader(&pair.west, &pair.tunnel, &backend)).await;
-            stopped.extend(reader);
-        }
-    };
-    timeout(TEST_TIMEOUT / 2, until_full)
-        .await
-        .expect("the window never fills");
-    for tunnel in [&pair.tunnel, &pair.inbound] {
-        tunnel.set_cadence(crate::monitor::Cadence::Fast);
-        let mut events = tunnel.events();
-        for answer in 0..10 {
-            let answered = timeout(DOWN_AFTER, next_pong(&mut events)).await;
-            assert!(answered.is_ok(), "{answer}");
-        }
-    }
-    drop(stopped);
 }

@@ -9,13 +9,9 @@ use tombolo_daemon::Seams;
 
 use super::on_both_transports;
 use super::site::{Pair, Site, choice, loopback};
-use crate::limits::FlowControl;
 use crate::{Accept, Endpoint, EndpointConfig, Flow, FlowHeader, IncomingFlow, Transport, Tunnel, relay};
 
-on_both_transports!(
-    a_gateway_passes_on_that_the_next_one_drains,
-    a_flow_into_an_earlier_gateway_leaves_by_age
-);
+on_both_transports!(a_gateway_passes_on_that_the_next_one_drains);
 
 /// Forwards each flow into `next`, with `header`.
 struct Relay {
@@ -64,7 +60,7 @@ async fn relayed(pair: &Pair, transport: Transport) -> (Flow, Tunnel, impl Sized
         .unwrap();
     let mut flow = first.open(&caller.header("echo", 1)).await.unwrap();
     assert_echoes(&mut flow).await;
-    assert!(flow.path().announces_leaving() && !flow.path().is_leaving());
+    assert!(!flow.path().is_leaving());
 
     (flow, first, (gateway, caller))
 }
@@ -84,13 +80,5 @@ async fn a_gateway_passes_on_that_the_next_one_drains(transport: Transport) {
 
     until_leaving(&flow).await;
     assert!(first.is_usable());
-    assert_echoes(&mut flow).await;
-}
-
-async fn a_flow_into_an_earlier_gateway_leaves_by_age(transport: Transport) {
-    let pair = Pair::adjusted(transport, |config| config.flow_control = FlowControl::Fixed).await;
-    let (mut flow, _, _endpoints) = relayed(&pair, transport).await;
-
-    until_leaving(&flow).await;
     assert_echoes(&mut flow).await;
 }

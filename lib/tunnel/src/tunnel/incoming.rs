@@ -50,18 +50,12 @@ pub struct IncomingFlow {
     tunnel: Tunnel,
     header: FlowHeader,
     flow: Flow,
-    /// None for UDP, and without credit.
+    /// None for UDP.
     window: Option<ReceiveWindow>,
 }
 
 impl IncomingFlow {
-    pub(super) fn new(
-        tunnel: Tunnel,
-        header: FlowHeader,
-        mut flow: Flow,
-        window: Option<ReceiveWindow>,
-    ) -> Self {
-        flow.guard.client = header.client.ip();
+    pub(super) fn new(tunnel: Tunnel, header: FlowHeader, flow: Flow, window: Option<ReceiveWindow>) -> Self {
         Self {
             tunnel,
             header,

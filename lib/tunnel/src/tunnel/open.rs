@@ -10,7 +10,7 @@ use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_wire::{frame, v1};
 
-use super::{BUDGET_USED_UP, Tunnel};
+use super::{BUDGET_USED_UP, Tunnel, needs_window};
 use crate::flow::{Flow, FlowCount};
 use crate::flow_table::PathChange;
 use crate::header::{self, FlowHeader, HEADER_MAX, HeaderError};
@@ -171,7 +171,7 @@ impl Tunnel {
         }
         self.check_usable()?;
 
-        let window = if self.0.needs_window(protocol) {
+        let window = if needs_window(protocol) {
             Some((self.0.context.budget.open()).ok_or_else(|| self.overloaded(BUDGET_USED_UP.to_owned()))?)
         } else {
             None
@@ -226,9 +226,10 @@ impl Tunnel {
         count.stream = Some(permit);
 
         let stream = self.0.carrier.open(&header::authority(header)).await;
-        let mut flow = Flow::new(stream.map_err(|error| self.stream_failed(&error))?, count);
-        flow.guard.client = header.client.ip();
-        Ok(flow)
+        Ok(Flow::new(
+            stream.map_err(|error| self.stream_failed(&error))?,
+            count,
+        ))
     }
 
     /// Sends the header and waits for the answer.

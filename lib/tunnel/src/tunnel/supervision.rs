@@ -162,7 +162,7 @@ impl Supervision {
         state.metrics.windows(budget.used());
 
         let is_due = now >= self.reclaimed_at + RECLAIM_EVERY;
-        if is_due && budget.is_short() && state.has_credit() && self.tunnel.open_flows() > 0 {
+        if is_due && budget.is_short() && self.tunnel.open_flows() > 0 {
             self.reclaimed_at = now;
             state.table.reclaim();
         }

@@ -38,7 +38,7 @@ impl Supervisors {
         let is_sidecar = tunnel.peer_kind() == Kind::Sidecar;
         let key = PeerKey {
             identity: tunnel.peer().clone(),
-            process: is_sidecar.then(|| tunnel.replica().unwrap_or(tunnel.id())),
+            process: is_sidecar.then(|| tunnel.replica()),
         };
 
         let mut all = self.0.lock();

@@ -11,7 +11,7 @@ use tombolo_clusterset::ClusterId;
 use tombolo_wire::{frame, v1};
 
 use super::incoming::{Accept, IncomingFlow, refuse};
-use super::{BUDGET_USED_UP, Tunnel, TunnelEvent};
+use super::{BUDGET_USED_UP, Tunnel, TunnelEvent, needs_window};
 use crate::control::{self, Action, Control, ControlError, Demand, Hello, Kind};
 use crate::flow::{Flow, FlowCount};
 use crate::flow_table::{FlowTable, PathChange, UPDATES_MAX};
@@ -296,7 +296,7 @@ impl Tunnel {
             Ok(_) if self.0.flows_taken.load(Ordering::Acquire) > allowed => {
                 (Refusal::Overloaded, format!("this tunnel has {allowed} flows"))
             }
-            Ok(header) if !self.0.needs_window(header.protocol) => {
+            Ok(header) if !needs_window(header.protocol) => {
                 return handler
                     .flow(IncomingFlow::new(self.clone(), header, flow, None))
                     .await;

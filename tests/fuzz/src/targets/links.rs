@@ -306,7 +306,7 @@ impl Site {
             },
             health: Health::default(),
             remote,
-            replica: Some(id % 3).filter(|replica| *replica > 0),
+            replica: id % 3,
         }
     }
 

@@ -73,7 +73,7 @@ fn run(input: &[u8]) {
         kind: Kind::Gateway,
         reversible: true,
         replica: 1,
-        reset_after: None,
+        reset_after: Duration::from_secs(5),
     };
     let peer = world::cluster(1);
     let (mut control, _) = Control::new(&ours, peer.clone(), certified);

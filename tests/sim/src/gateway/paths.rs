@@ -211,7 +211,8 @@ impl Gateway {
     ) -> TunnelInfo {
         let now = env.instant().into();
         let transport = Transport::Quic;
-        let replica = None;
+        // Each tunnel ends at a replica of its own, as behind a load balancer with many gateways.
+        let replica = id;
 
         let monitor = self
             .monitors

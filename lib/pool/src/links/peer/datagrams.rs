@@ -61,7 +61,7 @@ impl Peer {
 
     pub(super) fn keep_datagram_tunnel(&mut self, now: Instant) -> Vec<Action> {
         let asking = self.current().filter(|member| member.demanded.datagrams);
-        let asking: BTreeSet<Option<u64>> = asking.map(|member| member.info.replica).collect();
+        let asking: BTreeSet<u64> = asking.map(|member| member.info.replica).collect();
         let is_wanted = self.settings.transport == TransportChoice::Auto
             && (!asking.is_empty() || self.datagrams.is_wanted(now));
 
@@ -82,7 +82,7 @@ impl Peer {
         );
 
         self.measure_absence(is_wanted, now);
-        let reached: BTreeSet<Option<u64>> = own.iter().map(|info| info.replica).collect();
+        let reached: BTreeSet<u64> = own.iter().map(|info| info.replica).collect();
         if is_wanted && (reached.is_empty() || !asking.is_subset(&reached)) {
             actions.extend(self.dial_for_datagrams(now));
         } else if self.own_quic_tunnels().all(Member::is_confirmed) {

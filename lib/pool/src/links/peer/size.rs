@@ -61,8 +61,8 @@ impl Peer {
         self.serves(address) && self.answering() >= self.wanted(now)
     }
 
-    /// The replicas to which this side has a tunnel for flows. Those of earlier releases count as one.
-    pub(super) fn replicas(&self) -> BTreeSet<Option<u64>> {
+    /// The replicas to which this side has a tunnel for flows.
+    pub(super) fn replicas(&self) -> BTreeSet<u64> {
         self.for_flows().map(|member| member.info.replica).collect()
     }
 
@@ -78,10 +78,9 @@ impl Peer {
         let mut rivals = self.members.values().filter(is_rival);
         let has_room = rivals.all(|other| other.rank() == best.rank());
 
-        let is_dialled = match best.dialled {
-            Some(address) => self.addresses.get(&address).is_some_and(Address::is_promising),
-            None => best.info.replica.is_some(),
-        };
+        // The peer dials the tunnels that this side asks for.
+        let is_promising = |address| self.addresses.get(&address).is_some_and(Address::is_promising);
+        let is_dialled = best.dialled.is_none_or(is_promising);
 
         best.health.fitness == Fitness::Good && has_room && is_dialled
     }
@@ -234,10 +233,9 @@ impl Peer {
             return Some(address);
         }
 
-        let known = self.replicas().into_iter().flatten().count();
-        let names_replicas = self.current().any(|member| member.info.replica.is_some());
+        let known = self.replicas().len();
         let has_room = known < self.settings.tunnels_max;
-        let may_search = names_replicas && has_room && running == 0 && self.needs_all_replicas(now);
+        let may_search = has_room && running == 0 && self.needs_all_replicas(now);
         (may_search && self.search.goes_on(known, now)).then_some(address)
     }
 

@@ -270,7 +270,7 @@ impl Harness {
 
     fn add(&mut self, id: TunnelId, remote: &str, transport: Transport, direction: Direction) -> TunnelInfo {
         let replica =
-            Some(self.rng.random_range(0..self.replicas.unwrap_or(1)) + 100 * u64::from(remote == SECOND));
+            self.rng.random_range(0..self.replicas.unwrap_or(1)) + 100 * u64::from(remote == SECOND);
         self.monitor.add(
             id,
             TunnelTraits {

@@ -281,7 +281,7 @@ fn each_replica_that_asks_gets_a_quic_tunnel() {
 
     let all = harness.open.values().map(|tunnel| &tunnel.info);
     let quic = all.filter(|info| info.transport == tombolo_tunnel::Transport::Quic);
-    let mut replicas: Vec<_> = quic.filter_map(|info| info.replica).collect();
+    let mut replicas: Vec<_> = quic.map(|info| info.replica).collect();
     replicas.sort_unstable();
     assert_eq!(replicas, [0, 1, 2]);
 }

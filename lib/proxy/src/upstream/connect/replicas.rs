@@ -32,7 +32,7 @@ pub(super) async fn open_at_any<T, Opening: Future<Output = Result<T, OpenError>
     loop {
         if let Some(tunnel) = next.take() {
             let earlier = asked.clone();
-            asked.extend(tunnel.replica());
+            asked.insert(tunnel.replica());
             pending.push(open(tunnel.clone()).map(move |opened| (opened, tunnel, earlier)));
         }
 

@@ -11,7 +11,6 @@ use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::policy::requires_end_to_end;
 use tombolo_pool::{NoTunnel, Pool, Request};
-use tombolo_tunnel::limits::UNANNOUNCED_AGE_MAX;
 use tombolo_tunnel::{ClientPod, FlowHeader, FlowPath, Handling, OpenError, Refusal, Tunnel};
 
 use super::delay::Delay;
@@ -89,7 +88,6 @@ impl AcceptedFlow {
     fn into_success(self, upstream: &Upstream, destination: Destination<'_>) -> Success {
         let now = upstream.process.now();
         let retirement = Retirement {
-            at: (!self.path.announces_leaving()).then(|| now + UNANNOUNCED_AGE_MAX),
             idle_at: destination.is_fallback.then(|| now + FALLBACK_AGE_MAX),
             ..Retirement::of_way(Way::Flow(self.path))
         };
