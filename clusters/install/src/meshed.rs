@@ -17,7 +17,7 @@ pub mod request;
 use std::collections::BTreeMap;
 
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
-use tombolo_clusterset::{Namespace, mesh::confirmation, shortened_list};
+use tombolo_clusterset::{Namespace, shortened_list};
 
 use crate::istio::{INJECT, NO_INJECTION};
 use modes::{Modes, Mtls};
@@ -124,8 +124,7 @@ impl MeshedPod {
     /// Whether its sidecar should confirm to the process `mesh` that it follows it.
     #[must_use]
     pub fn should_confirm(&self) -> bool {
-        matches!(self.state, State::Ready | State::Partial)
-            && self.sidecar.as_deref().is_some_and(confirmation::is_supported_by)
+        matches!(self.state, State::Ready | State::Partial) && self.sidecar.is_some()
     }
 
     /// Records that its sidecar has not done so.

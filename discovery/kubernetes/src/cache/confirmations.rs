@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::core::PartialObjectMeta;
 use kube::runtime::watcher::Event;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
-use tombolo_clusterset::mesh::confirmation::{Confirmation, LAG_AFTER, is_supported_by};
+use tombolo_clusterset::mesh::confirmation::{Confirmation, LAG_AFTER};
 use tombolo_clusterset::mesh::node_mode::RETIRED_SUFFIX;
 
 use super::pod_labels::has_lost_its_proxy;
@@ -16,8 +16,7 @@ use super::store::{ObjectId, Store};
 /// The sidecars of running pods. Other pods take no calls, and their sidecars begin with the current policies.
 #[derive(Debug, Default)]
 pub struct Confirmations {
-    /// Whether the version of each sidecar confirms anything.
-    running: Store<bool>,
+    running: Store<()>,
     /// None until `mesh` has been asked.
     known: Option<BTreeMap<ObjectId, Sidecar>>,
 }
@@ -34,19 +33,22 @@ enum Status {
     /// With the fingerprints of its access policies.
     Follows(BTreeSet<u64>),
     Lags,
-    TooOld,
 }
 
 impl Confirmations {
     /// Applies an event of the watch for running pods with a sidecar.
     pub fn running_event(&mut self, event: Event<PartialObjectMeta<Pod>>, has_node_mode: bool) {
-        let confirms = |pod: &PartialObjectMeta<Pod>| {
+        let with_sidecar = |pod: &PartialObjectMeta<Pod>| {
             if has_lost_its_proxy(pod, has_node_mode) {
                 return None;
             }
-            Some(is_supported_by(pod.metadata.labels.as_ref()?.get(SIDECAR_LABEL)?))
+            pod.metadata
+                .labels
+                .as_ref()?
+                .contains_key(SIDECAR_LABEL)
+                .then_some(())
         };
-        self.running.apply_event(event, confirms);
+        self.running.apply_event(event, with_sidecar);
     }
 
     /// Applies the answers of all processes `mesh`. A sidecar that moves between them may be missing for a moment. Returns whether
@@ -67,7 +69,7 @@ impl Confirmations {
             newest.insert(ObjectId::new(answer.namespace, answer.pod), sidecar);
         }
         let before = self.known.take();
-        let current = |(id, confirms): (&ObjectId, &bool)| {
+        let current = |(id, ()): (&ObjectId, &())| {
             let earlier = before.as_ref().and_then(|before| before.get(id)).cloned();
             let mut sidecar = newest.remove(id).or(earlier).unwrap_or(Sidecar {
                 heard: now,
@@ -82,9 +84,7 @@ impl Confirmations {
             {
                 policies.retain(|policy| of_retired.contains(policy));
             }
-            if !confirms {
-                sidecar.status = Status::TooOld;
-            } else if now >= sidecar.heard + LAG_AFTER {
+            if now >= sidecar.heard + LAG_AFTER {
                 sidecar.status = Status::Lags;
             }
             (id.clone(), sidecar)
@@ -136,11 +136,11 @@ fn statuses(known: &BTreeMap<ObjectId, Sidecar>) -> impl Iterator<Item = (&Objec
 mod tests {
     use super::*;
 
-    fn running(pods: &[(&str, &str)]) -> Confirmations {
+    fn running(pods: &[&str]) -> Confirmations {
         let mut confirmations = Confirmations::default();
         confirmations.running_event(Event::Init, false);
-        for (name, version) in pods {
-            let pod = serde_json::json!({ "metadata": { "namespace": "shop", "name": name, "labels": { SIDECAR_LABEL: version } } });
+        for name in pods {
+            let pod = serde_json::json!({ "metadata": { "namespace": "shop", "name": name, "labels": { SIDECAR_LABEL: "0.8.0" } } });
             confirmations.running_event(Event::InitApply(serde_json::from_value(pod).unwrap()), false);
         }
         confirmations.running_event(Event::InitDone, false);
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_retired_proxy_must_confirm_too() {
-        let mut all = running(&[("web", "0.3.0")]);
+        let mut all = running(&["web"]);
         let web = ObjectId::new("shop", "web");
 
         for (of_retired, is_missing) in [(1, true), (2, false)] {
@@ -170,9 +170,9 @@ mod tests {
 
     #[test]
     fn only_a_recent_confirmation_of_the_policy_counts() {
-        let mut all = running(&[("web", "0.3.0"), ("cut-off", "0.3.0"), ("earlier", "0.2.0")]);
+        let mut all = running(&["web", "cut-off"]);
         let missing = |all: &Confirmations, policy| {
-            let pods = ["web", "cut-off", "earlier", "pending"].into_iter();
+            let pods = ["web", "cut-off", "pending"].into_iter();
             pods.filter(|pod| all.is_missing(&ObjectId::new("shop", *pod), policy))
                 .collect::<Vec<_>>()
         };
@@ -185,8 +185,8 @@ mod tests {
             ],
             start
         ));
-        assert_eq!(missing(&all, 1), ["web", "earlier"]);
-        assert_eq!(missing(&all, 2), ["cut-off", "earlier"]);
+        assert_eq!(missing(&all, 1), ["web"]);
+        assert_eq!(missing(&all, 2), ["cut-off"]);
         assert!(
             !all.update(Vec::new(), start + LAG_AFTER / 2),
             "sidecars move to another pod"
@@ -194,9 +194,9 @@ mod tests {
         assert!(all.lagging().is_empty());
         assert!(all.update(vec![answer("web", 2, 0)], start + LAG_AFTER));
         assert_eq!(all.lagging(), ["shop/cut-off"]);
-        assert_eq!(missing(&all, 1), ["web", "cut-off", "earlier"]);
+        assert_eq!(missing(&all, 1), ["web", "cut-off"]);
         assert!(all.update(vec![answer("cut-off", 2, 0)], start + LAG_AFTER));
         assert!(all.lagging().is_empty());
-        assert_eq!(missing(&all, 2), ["earlier"]);
+        assert!(missing(&all, 2).is_empty());
     }
 }

@@ -139,7 +139,7 @@ impl Snapshot {
             let ports = cluster.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
             let pods = ports.flat_map(|port| cluster.endpoints(port, None).map(|pod| (port.port, pod)));
             pods.filter_map(move |(port, (pod, number))| {
-                let has_mtls = pod.accepts_other_clusters(number);
+                let has_mtls = pod.needs_mtls(number);
                 let target = || Target {
                     service: import.key.clone(),
                     port,
