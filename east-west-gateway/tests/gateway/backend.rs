@@ -6,7 +6,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::AbortHandle;
 use tokio_rustls::TlsAcceptor;
-use tombolo_proxy::transport::compat::{ALPN, FORWARDED};
+use tokio_rustls::server::TlsStream;
+use tombolo_proxy::transport::mtls::ALPN;
 use tombolo_trust::Permit;
 use tombolo_tunnel::LocalIdentity;
 use tombolo_wire::{frame, v1};
@@ -31,7 +32,7 @@ pub(crate) async fn mtls(address: SocketAddr, name: &'static str, identity: &Loc
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            if let Ok(stream) = sidecar.accept(stream).await {
+            if let Ok((stream, _)) = accept(&sidecar, stream).await {
                 tokio::spawn(answer(stream, name));
             }
         }
@@ -41,17 +42,30 @@ pub(crate) async fn mtls(address: SocketAddr, name: &'static str, identity: &Loc
 /// A sidecar that answers with the caller that the gateway names, followed by the pod if there is one.
 pub(crate) async fn naming_callers(address: SocketAddr, identity: &LocalIdentity) {
     let listener = TcpListener::bind(address).await.unwrap();
-    let sidecar = TlsAcceptor::from(identity.server_tls(Permit::AnyMember, &[FORWARDED, ALPN]));
+    let sidecar = TlsAcceptor::from(identity.server_tls(Permit::AnyMember, &[ALPN]));
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let mut stream = sidecar.accept(stream).await.unwrap();
-            assert_eq!(stream.get_ref().1.alpn_protocol(), Some(FORWARDED));
-            let named: v1::Opening = frame::read(&mut stream).await.unwrap();
+            let (stream, named) = accept(&sidecar, stream).await.unwrap();
             let name = format!("{} {}", named.source, named.pod);
             tokio::spawn(async move { answer(stream, name.trim_end()).await });
         }
     });
+}
+
+/// Accepts mTLS as a sidecar does: reads the opening, and confirms the connection if the gateway waits for that.
+async fn accept(
+    sidecar: &TlsAcceptor,
+    stream: TcpStream,
+) -> std::io::Result<(TlsStream<TcpStream>, v1::Opening)> {
+    let mut stream = sidecar.accept(stream).await?;
+    let opening: v1::Opening = frame::read(&mut stream).await?;
+
+    if opening.content() == v1::opening::Content::ConfirmedConnection {
+        stream.write_u8(1).await?;
+        stream.flush().await?;
+    }
+    Ok((stream, opening))
 }
 
 async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, name: &str) {

@@ -143,14 +143,6 @@ impl Endpoint {
             && port != SIDECAR_ADMIN_PORT
             && !excluded.is_some_and(|list| contains_port(list, port))
     }
-
-    /// Whether sidecars of other clusters can connect to `port` with mTLS. Sidecars before release 0.3 accept only their own cluster.
-    #[must_use]
-    pub fn accepts_other_clusters(&self, port: u16) -> bool {
-        let version = self.labels.get(SIDECAR_LABEL);
-        self.needs_mtls(port)
-            && version.is_some_and(|version| crate::mesh::confirmation::is_supported_by(version))
-    }
 }
 
 /// Whether a list such as `25,3000-3100` contains `port`.
@@ -176,7 +168,7 @@ mod tests {
     fn excluded_ports_and_pods_without_a_sidecar_are_called_in_plain_text() {
         let mut pod = endpoint("10.1.0.7", "");
         assert!(!pod.needs_mtls(80));
-        Arc::make_mut(&mut pod.labels).insert(SIDECAR_LABEL.to_owned(), "0.2.0".to_owned());
+        Arc::make_mut(&mut pod.labels).insert(SIDECAR_LABEL.to_owned(), "0.8.0".to_owned());
         assert!(pod.needs_mtls(80));
         assert!(
             !pod.needs_mtls(SIDECAR_ADMIN_PORT),

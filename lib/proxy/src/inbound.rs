@@ -135,8 +135,9 @@ impl Inbound {
                 (incoming, caller) = Box::pin(self.handshake(stream, client)).await?;
                 record.info.authenticated = true;
                 (stream, early) = Box::pin(self.reply(incoming, &caller, client)).await?;
-                if caller.origin == Origin::Nested {
-                    (stream, caller) = Box::pin(caller.nested_handshake(process, stream)).await?;
+                if let Some(announced) = caller.announced.take() {
+                    (stream, caller) =
+                        Box::pin(Caller::of_nested_handshake(process, stream, announced)).await?;
                 }
                 if caller.content == Content::Streams {
                     drop(early);

@@ -2,12 +2,11 @@
 //! bytes.
 //!
 //! - To sidecars: [`mtls`], whose first message is an [`opening`] with a [`reply`]. [`nested`] puts it into a
-//!   flow between clusters, and [`mux`] puts many streams into it. [`compat`] serves earlier releases.
+//!   flow between clusters, and [`mux`] puts many streams into it.
 //! - To others: [`foreign`] (other trust domains), [`host_tls`] and [`private_tls`] (hosts outside the
 //!   clusterset).
 
 pub(crate) mod alt_names;
-pub mod compat;
 pub(crate) mod foreign;
 pub(crate) mod host_tls;
 pub mod mtls;

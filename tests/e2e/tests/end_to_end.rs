@@ -4,6 +4,7 @@ use std::fs;
 
 use tombolo_test_support::{Clusterset, eventually};
 
+use crate::ca::earlier::replace_eks;
 use crate::client::{LIMIT, assert_answer, curl, imported, listener, wait_for};
 use crate::shop::Shop;
 use crate::{AKS, EKS, GKE};
@@ -88,7 +89,7 @@ fn sidecars_of_a_shared_network_pass_no_gateway() {
             clusterset,
             &format!("{GKE}/manifests/back.yaml"),
             "version: v1",
-            "tombolo.io/sidecar: 0.3.0",
+            "tombolo.io/sidecar: 0.8.0",
         );
     });
     let clusterset = &shop.clusterset;
@@ -112,6 +113,24 @@ fn sidecars_of_a_shared_network_pass_no_gateway() {
     assert_eq!(shop.clusterset.stop(), 0);
 }
 
+#[test]
+#[ignore = "needs an earlier release; `make earlier` runs it"]
+fn a_member_of_the_previous_release_uses_mtls_from_pod_to_pod() {
+    let shop = Shop::start();
+    let to_previous = listener(&shop.clusterset, AKS, "front");
+    let from_previous = listener(&shop.clusterset, EKS, "back");
+    let without_sidecar = imported(&shop.clusterset, AKS, "back");
+
+    let _previous = replace_eks(&shop.clusterset);
+    for address in [to_previous, from_previous, without_sidecar] {
+        wait_for(200, address, "/", &[]);
+    }
+
+    shop.policy(GKE, "AccessPolicy", "{mtls: EndToEnd}");
+    assert_answer(&wait_for(403, without_sidecar, "/", &[]), 403, "from pod to pod");
+    wait_for(200, from_previous, "/", &[]);
+}
+
 fn replace(clusterset: &Clusterset, file: &str, old: &str, new: &str) {
     let path = clusterset.clusters().join(file);
     let text = fs::read_to_string(&path).expect("readable");
@@ -127,24 +146,4 @@ fn sum_at_gke(counter: &str) -> u64 {
     lines
         .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
         .sum()
-}
-
-mod earlier {
-    use super::*;
-    use crate::ca::earlier::replace_eks;
-
-    #[test]
-    #[ignore = "needs an earlier release; `make earlier` runs it"]
-    fn a_member_of_an_earlier_release_works_until_mtls_from_pod_to_pod_is_required() {
-        let shop = Shop::start();
-        let [to_earlier, from_earlier, from_current] = [(AKS, "front"), (EKS, "back"), (AKS, "back")]
-            .map(|(from, service)| listener(&shop.clusterset, from, service));
-        let _earlier = replace_eks(&shop.clusterset);
-        for address in [to_earlier, from_earlier, from_current] {
-            wait_for(200, address, "/", &[]);
-        }
-        shop.policy(GKE, "AccessPolicy", "{mtls: EndToEnd}");
-        assert_answer(&wait_for(403, from_earlier, "/", &[]), 403, "from pod to pod");
-        assert_eq!(curl(from_current, "/", &[]).status, 200);
-    }
 }

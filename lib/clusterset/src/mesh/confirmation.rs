@@ -40,11 +40,3 @@ pub struct Confirmation {
 pub fn fingerprint(name: &str, spec: &impl Display) -> u64 {
     fnv::fold(fnv::of(name), spec.to_string().as_bytes())
 }
-
-/// Whether a sidecar of this version confirms anything.
-#[must_use]
-pub fn is_supported_by(version: &str) -> bool {
-    !["0.1.", "0.2."]
-        .iter()
-        .any(|earlier| version.starts_with(earlier))
-}

@@ -193,9 +193,7 @@ impl<'a> Admitter<'a> {
         if policy.is_strict && !caller.is_authenticated() {
             Some("this workload accepts only mTLS; give the caller a sidecar")
         } else if policy.is_end_to_end && caller.trusts_gateway {
-            Some(
-                "this workload accepts only mTLS from pod to pod; the caller needs a sidecar, and that sidecar and all gateways need release 0.3",
-            )
+            Some("this workload accepts only mTLS from pod to pod; the caller needs a sidecar")
         } else if caller.cluster.as_ref().is_some_and(lacks_grant) {
             Some("the service is not granted to the cluster of the caller")
         } else {

@@ -46,10 +46,10 @@ pub(super) struct Caller {
     pub(super) trusts_gateway: bool,
     /// What its connection carries.
     pub(super) content: Content,
-    /// The time of its handshake, if it is in another cluster and lets windows grow.
+    /// The time of its handshake, if it is in another cluster.
     pub(super) rtt: Option<Duration>,
     /// The workload whose nested handshake a gateway has announced.
-    announced: Option<Arc<SpiffeId>>,
+    pub(super) announced: Option<Arc<SpiffeId>>,
     /// Empty for a caller of another trust domain, whose connection watches its own trust.
     chain: Arc<[CertificateDer<'static>]>,
 }
@@ -85,15 +85,15 @@ impl Caller {
         Self::within(HANDSHAKE_TIMEOUT, handshake).await
     }
 
-    /// Accepts the TLS connection that this gateway passes on within `stream`.
-    pub(super) async fn nested_handshake(
-        self,
+    /// Accepts the TLS connection of the `announced` workload, which a gateway passes on within `stream`.
+    pub(super) async fn of_nested_handshake(
         process: &Process,
         stream: Stream,
+        announced: Arc<SpiffeId>,
     ) -> Result<(Stream, Self), FlowError> {
         // It crosses the link between the clusters, so it may take as long as a flow may be silent.
         let began = process.now();
-        let handshake = nested::accept(&process.identity, stream, self.announced.as_deref().cloned());
+        let handshake = nested::accept(&process.identity, stream, announced);
         let handshake =
             handshake.map_ok(|(stream, session)| (stream, Self::of_session(process, session, began)));
 
@@ -139,7 +139,7 @@ impl Caller {
         let id = session.caller.as_ref();
         let is_forwarded = session.mode.origin == Origin::Forwarded;
         let is_remote = id.and_then(|id| id.cluster()) != Some(&process.cluster);
-        let announced = id.filter(|_| session.mode.origin == Origin::Nested && session.is_current);
+        let announced = id.filter(|_| session.mode.origin == Origin::Nested);
 
         Self {
             cluster: id.and_then(|id| id.cluster().cloned()),
@@ -148,7 +148,7 @@ impl Caller {
             origin: session.mode.origin,
             trusts_gateway: is_forwarded || id.is_some_and(mtls::is_gateway),
             content: session.mode.content,
-            rtt: (is_remote && session.is_current).then(|| process.now() - began),
+            rtt: is_remote.then(|| process.now() - began),
             announced: announced.map(|id| Arc::new(id.clone())),
             chain: session.chain.into(),
         }

@@ -11,7 +11,6 @@ use tombolo_trust::cert::spiffe_id;
 use tombolo_trust::{CertificateDer, Permit, Role, SpiffeId, Subject};
 use tombolo_tunnel::{ClientPod, LocalIdentity, ReadAhead};
 
-use super::compat;
 use super::opening::{Mode, Opening, Origin, invalid};
 use super::reply::{Incoming, Reply};
 
@@ -25,14 +24,6 @@ pub(crate) struct Server<'s> {
     pub(crate) namespace: &'s Namespace,
 }
 
-/// A connection to a sidecar.
-#[derive(Debug)]
-pub(crate) struct ClientSession {
-    pub(crate) stream: Stream,
-    /// With an earlier release, it can be less than what the caller wanted.
-    pub(crate) mode: Mode,
-}
-
 /// Connects to the sidecar of `server` over `stream`.
 ///
 /// # Errors
@@ -43,23 +34,17 @@ pub(crate) async fn connect(
     stream: Stream,
     server: Server<'_>,
     opening: &Opening,
-) -> io::Result<ClientSession> {
-    let handshake = connector(identity, server, opening.mode).connect(any_name(), ReadAhead::new(stream));
+) -> io::Result<Stream> {
+    let handshake = connector(identity, server).connect(any_name(), ReadAhead::new(stream));
     let mut session = handshake.await?;
 
-    let mode = open(&mut session, opening).await?;
-    let is_current = session.get_ref().1.alpn_protocol() == Some(ALPN);
-
-    let stream = Reply::of(mode, is_current).receive(session).await?;
-    Ok(ClientSession { stream, mode })
+    open(&mut session, opening).await?;
+    Reply::of(opening.mode).receive(session).await
 }
 
-/// Accepts only `server`, and offers the protocols for `wanted`.
-pub(super) fn connector(identity: &LocalIdentity, server: Server<'_>, wanted: Mode) -> TlsConnector {
-    let is_in_cluster = identity.id().cluster() == Some(server.cluster);
-    let protocols = [&[ALPN], compat::offer(wanted, is_in_cluster)].concat();
-
-    TlsConnector::from(identity.client_tls(permit_for(server), &protocols))
+/// Accepts only `server`.
+pub(super) fn connector(identity: &LocalIdentity, server: Server<'_>) -> TlsConnector {
+    TlsConnector::from(identity.client_tls(permit_for(server), &[ALPN]))
 }
 
 /// The verifier checks the SPIFFE id. It ignores this name, and the name is not sent.
@@ -67,18 +52,23 @@ pub(super) fn any_name() -> ServerName<'static> {
     ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED))
 }
 
-/// Sends `opening` after the handshake, as far as the server understands it.
+/// Sends `opening` after the handshake.
 pub(super) async fn open(
     session: &mut client::TlsStream<ReadAhead<Stream>>,
     opening: &Opening,
-) -> io::Result<Mode> {
-    let protocol = session.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
-    if protocol.as_deref() != Some(ALPN) {
-        return compat::open(session, protocol.as_deref(), opening).await;
-    }
+) -> io::Result<()> {
+    check_protocol(session.get_ref().1)?;
+    opening.write(session).await
+}
 
-    opening.write(session).await?;
-    Ok(opening.mode)
+/// TLS lets a handshake succeed if one side names no protocol.
+fn check_protocol(state: &rustls::CommonState) -> io::Result<()> {
+    match state.alpn_protocol() {
+        Some(ALPN) => Ok(()),
+        _ => Err(invalid(
+            "the other side does not speak the protocol of sidecars (ALPN)",
+        )),
+    }
 }
 
 fn permit_for(server: Server<'_>) -> Permit {
@@ -103,7 +93,7 @@ pub fn is_plain(error: &io::Error) -> bool {
 pub(crate) fn is_own(hello: &rustls::server::ClientHello<'_>) -> bool {
     hello
         .alpn()
-        .is_some_and(|mut offered| offered.any(|name| name == ALPN || name == compat::ALPN))
+        .is_some_and(|mut offered| offered.any(|name| name == ALPN))
 }
 
 /// What the handshake and the opening of an accepted connection say.
@@ -116,8 +106,6 @@ pub(crate) struct Session {
     /// The client, if the caller is a gateway.
     pub(crate) pod: ClientPod,
     pub(crate) mode: Mode,
-    /// Whether the other side speaks the protocol of this release. Then the windows of streams may grow.
-    pub(crate) is_current: bool,
 }
 
 /// Accepts a workload, a sidecar or a gateway of this cluster, or a workload of a cluster that `is_granted`.
@@ -145,12 +133,11 @@ pub(crate) async fn accept(
                 || (is_workload(id) && id.cluster().is_some_and(&is_granted))
         },
     );
-    let protocols = [&[ALPN][..], &compat::PROTOCOLS].concat();
 
-    let mut tls = start.into_stream(identity.server_tls(permit, &protocols)).await?;
+    let mut tls = start.into_stream(identity.server_tls(permit, &[ALPN])).await?;
     let session = identify(&mut tls).await?;
 
-    let reply = Reply::of(session.mode, session.is_current);
+    let reply = Reply::of(session.mode);
     Ok((Incoming::new(tls, reply), session))
 }
 
@@ -159,14 +146,9 @@ pub(super) async fn identify(session: &mut server::TlsStream<ReadAhead<Stream>>)
     let state = session.get_ref().1;
     let chain = state.peer_certificates().unwrap_or_default().to_vec();
     let peer = chain.first().and_then(|leaf| spiffe_id(leaf).ok());
-    let protocol = state.alpn_protocol().map(<[u8]>::to_vec);
+    check_protocol(state)?;
 
-    let is_current = protocol.as_deref() == Some(ALPN);
-    let opening = if is_current {
-        Opening::read(session).await?
-    } else {
-        compat::accept(session, protocol.as_deref()).await?
-    };
+    let opening = Opening::read(session).await?;
     if opening.mode.origin != Origin::Peer {
         check_gateway(peer.as_ref(), opening.caller.as_ref())?;
     }
@@ -176,7 +158,6 @@ pub(super) async fn identify(session: &mut server::TlsStream<ReadAhead<Stream>>)
         caller: opening.caller.or(peer),
         pod: opening.pod,
         mode: opening.mode,
-        is_current,
     })
 }
 

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -14,8 +15,7 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_trust::{Permit, SpiffeId};
 use tombolo_tunnel::{LocalIdentity, ReadAhead};
 
-use super::compat;
-use super::mtls::{self, ALPN, ClientSession, Server, Session, is_workload};
+use super::mtls::{self, ALPN, Server, Session, is_workload};
 use super::opening::{Content, Opening, Origin, invalid};
 use crate::stream::{Layer, ReadFilter, unconnected};
 
@@ -35,7 +35,7 @@ impl Offer {
         content: Content,
     ) -> io::Result<(Box<Self>, Bytes)> {
         let opening = Opening::for_self(content);
-        let connector = mtls::connector(identity, server, opening.mode);
+        let connector = mtls::connector(identity, server);
 
         let mut hello = Vec::new();
         let mut written = Ok(0);
@@ -48,31 +48,28 @@ impl Offer {
     }
 
     /// Ends the handshake over `flow`, whose other end has got the ClientHello.
-    pub(crate) async fn finish(mut self: Box<Self>, flow: Stream) -> io::Result<ClientSession> {
+    pub(crate) async fn finish(mut self: Box<Self>, flow: Stream) -> io::Result<Stream> {
         if let Some(connection) = self.handshake.get_mut() {
             *connection = ReadAhead::new(flow);
         }
 
         let mut session = (&mut self.handshake).await?;
-        let mode = mtls::open(&mut session, &self.opening).await?;
-        Ok(ClientSession {
-            stream: stream(session.into()),
-            mode,
-        })
+        mtls::open(&mut session, &self.opening).await?;
+        Ok(stream(session.into()))
     }
 }
 
 /// Accepts a workload within `connection`, which comes from a gateway. `expected` is the caller whose grant
-/// that gateway has checked. It is None behind a gateway before 0.4, and then any workload is accepted.
+/// that gateway has checked.
 pub(crate) async fn accept(
     identity: &LocalIdentity,
     connection: Stream,
-    expected: Option<SpiffeId>,
+    expected: Arc<SpiffeId>,
 ) -> io::Result<(Stream, Session)> {
     let permit = Permit::custom("the workload that the gateway has named", move |id| {
-        is_workload(id) && expected.as_ref().is_none_or(|expected| expected == id)
+        is_workload(id) && *id == *expected
     });
-    let acceptor = TlsAcceptor::from(identity.server_tls(permit, &[ALPN, compat::ALPN]));
+    let acceptor = TlsAcceptor::from(identity.server_tls(permit, &[ALPN]));
 
     let mut tls = acceptor.accept(ReadAhead::new(connection)).await?;
     let mut session = mtls::identify(&mut tls).await?;

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn an_opening_that_no_release_sends_is_refused() {
+    fn an_invalid_opening_is_refused() {
         let streams = v1::opening::Content::Streams.into();
         let table = [
             ("an unknown content", "", false, 9),

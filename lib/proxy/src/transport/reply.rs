@@ -26,10 +26,8 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    /// `is_current`: both sides speak the protocol of this release.
-    pub(super) fn of(mode: Mode, is_current: bool) -> Self {
+    pub(super) fn of(mode: Mode) -> Self {
         match (mode.origin, mode.content) {
-            _ if !is_current => Self::None,
             (Origin::Nested, _) => Self::EndsTls,
             (_, Content::ConfirmedConnection) => Self::WithinTls,
             (_, Content::Connection | Content::Streams) => Self::None,

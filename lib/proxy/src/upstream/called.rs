@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use tombolo_traffic::egress::Answer;
 
-/// Has a [`Called`]. Gateways before release 0.4 ignore it.
+/// Has a [`Called`].
 pub(crate) const CALLED_HEADER: &str = "x-tombolo-called";
 
 /// The gateway uses the address only if its own answers of DNS have it.

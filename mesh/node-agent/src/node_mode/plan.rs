@@ -241,7 +241,7 @@ mod tests {
     fn a_stale_status_is_removed_and_other_pods_are_left_alone() {
         let due = |pod: NodePod| due_reports(&[(String::new(), pod)].into(), &BTreeMap::new());
         let labelled = NodePod {
-            labels: [(SIDECAR_LABEL.to_owned(), "0.4.0".to_owned())].into(),
+            labels: [(SIDECAR_LABEL.to_owned(), "0.8.0".to_owned())].into(),
             ..NodePod::default()
         };
 

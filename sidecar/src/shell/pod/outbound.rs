@@ -245,7 +245,7 @@ mod tests {
         service.clusters.retain(|cluster, _| *cluster == snapshot.cluster);
         let own = service.clusters.values_mut().next().unwrap();
         let pod = own.slices[0].endpoints.first_mut().unwrap();
-        pod.labels = BTreeMap::from([(SIDECAR_LABEL.to_owned(), "0.2.0".to_owned())]).into();
+        pod.labels = BTreeMap::from([(SIDECAR_LABEL.to_owned(), "0.8.0".to_owned())]).into();
         let pod = SocketAddr::new(pod.address, 9090);
         snapshot.services.insert(service.key.clone(), Arc::new(service));
 
@@ -282,7 +282,7 @@ mod tests {
             let slices = &mut service.clusters.get_mut(&snapshot.cluster).unwrap().slices;
             let pod = slices[0].endpoints[0].clone();
             let labelled = |label: &&str| tombolo_clusterset::Endpoint {
-                labels: BTreeMap::from([((*label).to_owned(), "0.3.0".to_owned())]).into(),
+                labels: BTreeMap::from([((*label).to_owned(), "0.8.0".to_owned())]).into(),
                 ..pod.clone()
             };
             slices.truncate(1);
@@ -309,14 +309,12 @@ mod tests {
             pod: None,
         };
         let refused = Destination::Service(Scope::Clusterset, target);
-        for (version, is_required, is_near, expected) in [
-            (Some("0.3.0"), false, true, &mtls),
-            (Some("0.3.0"), true, true, &mtls),
-            (Some("0.3.0"), true, false, &plain),
-            (Some("0.2.0"), false, true, &plain),
-            (Some("0.2.0"), true, true, &refused),
-            (None, false, true, &plain),
-            (None, true, true, &refused),
+        for (has_sidecar, is_required, is_near, expected) in [
+            (true, false, true, &mtls),
+            (true, true, true, &mtls),
+            (true, true, false, &plain),
+            (false, false, true, &plain),
+            (false, true, true, &refused),
         ] {
             let mut snapshot = fixtures::snapshot();
             let mut import = snapshot.imports[&checkout].as_ref().clone();
@@ -328,7 +326,7 @@ mod tests {
             remote.slices[0].ports[0].port = to.port();
             let pod = &mut remote.slices[0].endpoints[0];
             pod.address = to.ip();
-            let label = version.map(|version| (SIDECAR_LABEL.to_owned(), version.to_owned()));
+            let label = has_sidecar.then(|| (SIDECAR_LABEL.to_owned(), "0.8.0".to_owned()));
             pod.labels = BTreeMap::from_iter(label).into();
             import.clusters.insert(fixtures::cluster("near"), remote);
             let mut view = snapshot.clusters[&snapshot.cluster].clone();
@@ -343,7 +341,7 @@ mod tests {
             assert_eq!(
                 index.destination(to).as_ref(),
                 Some(expected),
-                "{version:?} {is_required} {is_near}"
+                "{has_sidecar} {is_required} {is_near}"
             );
             let unlisted = SocketAddr::new(to.ip(), 7000);
             assert_eq!(

@@ -2,19 +2,15 @@
 
 use std::time::Duration;
 
-use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tombolo_proxy::transport::compat::{ALPN, FORWARDED};
 use tombolo_traffic::Kind;
-use tombolo_trust::Permit;
 use tombolo_tunnel::LocalIdentity;
-use tombolo_wire::{frame, v1};
+use tombolo_wire::v1;
 
-use super::inbound::mtls;
+use super::inbound::{mtls, open};
 use super::log;
 use super::requests::{ask, server};
 use super::site::{Site, World, backend, exchange, in_time, name_of, retry};
@@ -208,21 +204,15 @@ async fn for_other(
     identity: &LocalIdentity,
     caller: &str,
 ) -> std::io::Result<TlsStream<TcpStream>> {
-    let config = identity.client_tls(Permit::AnyMember, &[FORWARDED, ALPN]);
-    let stream = in_time(TcpStream::connect(site.inbound())).await?;
-    let name = ServerName::from(site.inbound().ip());
-    let mut stream = in_time(TlsConnector::from(config).connect(name, stream)).await?;
     let domain = identity.id().trust_domain().clone();
     let (caller, pod) = caller.split_once(' ').unwrap_or((caller, ""));
-    let source = format!("spiffe://{domain}/cluster/gke/{caller}");
-    let message = frame::encode(&v1::Opening {
-        source,
+    let opening = v1::Opening {
+        source: format!("spiffe://{domain}/cluster/gke/{caller}"),
         pod: pod.to_owned(),
         ..v1::Opening::default()
-    })
-    .map_err(std::io::Error::other)?;
-    stream.write_all(&message).await?;
-    Ok(stream)
+    };
+
+    open(site, identity, &opening).await
 }
 
 #[tokio::test]
@@ -242,7 +232,7 @@ async fn rules_are_about_the_caller_for_whom_a_gateway_connects() {
         let answer = request(&mut stream, "GET /a HTTP/1.1").await;
         assert!(answer.starts_with(expected), "{caller}: {answer}");
     }
-    // An older gateway names nobody.
+    // A gateway that names nobody calls for itself.
     let mut stream = mtls(&site, &gateway).await.unwrap();
     let answer = request(&mut stream, "GET /a HTTP/1.1").await;
     assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");

@@ -12,13 +12,13 @@ use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tombolo_clusterset::LinkState;
 use tombolo_clusterset::mesh::SIDECAR_LABEL;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::policy::END_TO_END_ANNOTATION;
 use tombolo_daemon::Seams;
-use tombolo_proxy::transport::compat::{ALPN, FORWARDED, NESTED};
-use tombolo_proxy::transport::mtls::ALPN as CURRENT;
+use tombolo_proxy::transport::mtls::ALPN;
 use tombolo_test_support::fixtures::{cluster, key};
 use tombolo_traffic::Kind;
 use tombolo_trust::Permit;
@@ -38,10 +38,10 @@ const GAP: std::time::Duration = std::time::Duration::from_secs(6);
 /// What the gateway of `gke` does with a flow.
 #[derive(Debug, Clone, Copy)]
 enum Behaviour {
-    /// It passes the caller's TLS to the sidecar.
+    /// It announces the caller to the sidecar, ends its own TLS, and passes on the caller's.
     Nests,
-    /// The same, as a gateway of this release: it names the caller or another one, and ends its own TLS.
-    Announces(Option<&'static str>),
+    /// Like `Nests`, but it announces another workload.
+    AnnouncesOther,
     /// Like `Nests`, with a gap of the link in the middle of the handshake.
     NestsWithGap,
     /// It tells the caller that there is no sidecar, and names the caller to the sidecar.
@@ -77,37 +77,42 @@ impl Gateway {
         let header = flow.header();
         let hello = header.client_hello.clone().unwrap_or_default().to_vec();
         let source = header.source.to_string();
-        let (address, protocol, first) = match behaviour {
-            Behaviour::Nests | Behaviour::NestsWithGap => (self.sidecar, NESTED, hello),
-            Behaviour::Announces(account) => {
-                let source = source.replace("sa/client", account.unwrap_or("sa/client"));
-                let mut sidecar = self.announce(source).await?;
-                sidecar.write_all(&hello).await?;
-                return self.copy(flow, true, sidecar).await;
+
+        match behaviour {
+            Behaviour::Nests | Behaviour::NestsWithGap => {
+                let sidecar = self.announce(source).await?;
+                self.nest(flow, &hello, sidecar).await
+            }
+            Behaviour::AnnouncesOther => {
+                let sidecar = self.announce(source.replace("sa/client", "sa/other")).await?;
+                self.nest(flow, &hello, sidecar).await
             }
             Behaviour::Diverts(address) => {
-                let mut sidecar = TcpStream::connect(address).await?;
-                sidecar.write_all(&hello).await?;
-                return self.copy(flow, true, sidecar).await;
+                let sidecar = TcpStream::connect(address).await?;
+                self.nest(flow, &hello, sidecar).await
             }
             Behaviour::NamesCaller => {
-                let message = frame::encode(&v1::Opening {
+                let opening = v1::Opening {
                     source,
-                    pod: String::new(),
                     ..v1::Opening::default()
-                })
-                .unwrap();
-                (self.sidecar, FORWARDED, message.to_vec())
+                };
+                self.copy(flow, false, self.open(&opening).await?).await
             }
-            Behaviour::HidesCaller => (self.sidecar, ALPN, Vec::new()),
-        };
-        let connector = TlsConnector::from(self.identity.client_tls(Permit::AnyMember, &[protocol, ALPN]));
-        let connection = TcpStream::connect(address).await?;
-        let mut sidecar = connector
-            .connect(ServerName::from(address.ip()), connection)
-            .await?;
-        sidecar.write_all(&first).await?;
-        self.copy(flow, protocol == NESTED, sidecar).await
+            Behaviour::HidesCaller => {
+                let sidecar = self.open(&v1::Opening::default()).await?;
+                self.copy(flow, false, sidecar).await
+            }
+        }
+    }
+
+    /// Connects to the sidecar, and sends `opening`.
+    async fn open(&self, opening: &v1::Opening) -> io::Result<TlsStream<TcpStream>> {
+        let connector = TlsConnector::from(self.identity.client_tls(Permit::AnyMember, &[ALPN]));
+        let connection = TcpStream::connect(self.sidecar).await?;
+        let mut tls = (connector.connect(ServerName::from(self.sidecar.ip()), connection)).await?;
+
+        tls.write_all(&frame::encode(opening).unwrap()).await?;
+        Ok(tls)
     }
 
     /// The connection to the sidecar, after the end of the gateway's TLS.
@@ -117,13 +122,16 @@ impl Gateway {
             nested: true,
             ..v1::Opening::default()
         };
-        let connector = TlsConnector::from(self.identity.client_tls(Permit::AnyMember, &[CURRENT]));
-        let connection = TcpStream::connect(self.sidecar).await?;
-        let mut tls = (connector.connect(ServerName::from(self.sidecar.ip()), connection)).await?;
+        let mut tls = self.open(&opening).await?;
 
-        tls.write_all(&frame::encode(&opening).unwrap()).await?;
         assert_eq!(tls.read_u8().await?, 1);
         Ok(tls.into_inner().0)
+    }
+
+    /// Passes on the caller's TLS, which begins with `hello`.
+    async fn nest(&self, flow: IncomingFlow, hello: &[u8], mut sidecar: TcpStream) -> io::Result<()> {
+        sidecar.write_all(hello).await?;
+        self.copy(flow, true, sidecar).await
     }
 
     async fn copy(
@@ -268,12 +276,12 @@ fn require_end_to_end(caller: &mut Site) {
     annotations.insert(END_TO_END_ANNOTATION.to_owned(), "required".to_owned());
 }
 
-/// Puts `gke` on the network of the caller, and gives its pod a sidecar of `version`.
-fn share_network(caller: &mut Site, version: &str) {
+/// Puts `gke` on the network of the caller, and gives its pod a sidecar.
+fn share_network(caller: &mut Site) {
     caller.snapshot.clusters.get_mut(&cluster("gke")).unwrap().network = "home".parse().unwrap();
     let import = Arc::make_mut(caller.snapshot.imports.get_mut(&key(SERVICE)).unwrap());
     let pod = &mut import.clusters.get_mut(&cluster("gke")).unwrap().slices[0].endpoints[0];
-    Arc::make_mut(&mut pod.labels).insert(SIDECAR_LABEL.to_owned(), version.to_owned());
+    Arc::make_mut(&mut pod.labels).insert(SIDECAR_LABEL.to_owned(), "0.8.0".to_owned());
 }
 
 #[tokio::test]
@@ -287,7 +295,7 @@ async fn a_gateway_cannot_read_calls_between_sidecars() {
     assert!(pair.gateway.seen.lock().len() > 40_000 * MARKER.len());
     assert!(!pair.gateway_saw_the_marker());
 
-    // Unless mTLS from pod to pod is required, gateways of earlier releases work, and read the call.
+    // Unless mTLS from pod to pod is required, a gateway may name the caller, and then reads the call.
     assert!(pair.answers(Behaviour::NamesCaller).await);
     assert!(pair.gateway_saw_the_marker());
 }
@@ -296,8 +304,8 @@ async fn a_gateway_cannot_read_calls_between_sidecars() {
 async fn after_the_tls_of_the_gateway_only_the_announced_workload_is_accepted() {
     let pair = Pair::start(|_, _| ()).await;
 
-    assert!(pair.answers(Behaviour::Announces(None)).await);
-    assert!(!pair.answers(Behaviour::Announces(Some("sa/other"))).await);
+    assert!(pair.answers(Behaviour::Nests).await);
+    assert!(!pair.answers(Behaviour::AnnouncesOther).await);
     assert!(!pair.gateway_saw_the_marker());
 }
 
@@ -369,11 +377,10 @@ async fn a_sidecar_checks_the_grant_of_other_clusters() {
 
 #[tokio::test]
 async fn sidecars_on_one_network_connect_directly() {
-    for (version, is_direct) in [("0.3.0", true), ("0.2.0", false)] {
-        let pair = Pair::start(|caller, _| share_network(caller, version)).await;
-        assert!(pair.answers(Behaviour::NamesCaller).await, "{version}");
-        assert_eq!(pair.gateway_saw_the_marker(), !is_direct, "{version}");
-    }
+    let pair = Pair::start(|caller, _| share_network(caller)).await;
+
+    assert!(pair.answers(Behaviour::NamesCaller).await);
+    assert!(!pair.gateway_saw_the_marker());
 }
 
 #[tokio::test]
@@ -386,7 +393,7 @@ async fn a_pod_that_does_not_answer_directly_is_called_through_the_gateway() {
             Protocol::Tcp,
             &[("gke", &[silent.local_addr().unwrap()])],
         );
-        share_network(caller, "0.3.0");
+        share_network(caller);
     })
     .await;
     assert!(pair.answers(Behaviour::Nests).await);
@@ -395,7 +402,7 @@ async fn a_pod_that_does_not_answer_directly_is_called_through_the_gateway() {
 
 #[tokio::test]
 async fn without_a_report_new_calls_use_the_gateway_and_open_ones_continue() {
-    let pair = Pair::start(|caller, _| share_network(caller, "0.3.0")).await;
+    let pair = Pair::start(|caller, _| share_network(caller)).await;
     let open = pair.open_directly().await;
     pair.caller.link(&[]);
     pair.caller
@@ -408,7 +415,7 @@ async fn without_a_report_new_calls_use_the_gateway_and_open_ones_continue() {
 
 #[tokio::test]
 async fn a_direct_connection_is_reset_when_its_link_is_down_and_another_cluster_serves() {
-    let mut pair = Pair::start(|caller, _| share_network(caller, "0.3.0")).await;
+    let mut pair = Pair::start(|caller, _| share_network(caller)).await;
     let mut open = pair.open_directly().await;
     let own = ["127.0.0.1:9".parse().unwrap()];
     pair.caller.import(SERVICE, 1, Protocol::Tcp, &[("home", &own)]);

@@ -7,8 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tombolo_proxy::transport::compat::{ALPN, FORWARDED};
-use tombolo_proxy::transport::mtls::is_plain;
+use tombolo_proxy::transport::mtls::{ALPN, is_plain};
 use tombolo_trust::{Permit, TrustState};
 use tombolo_tunnel::LocalIdentity;
 use tombolo_wire::{frame, v1};
@@ -22,12 +21,26 @@ async fn plain(site: &Site) -> TcpStream {
     in_time(retry(|| TcpStream::connect(site.inbound()))).await
 }
 
-/// Connects like a sidecar: again if a pause of this machine made the caller look like one that waits for the server.
+/// Connects like a sidecar.
 pub(super) async fn mtls(site: &Site, identity: &LocalIdentity) -> std::io::Result<TlsStream<TcpStream>> {
-    offering(site, identity, &[ALPN]).await
+    open(site, identity, &v1::Opening::default()).await
 }
 
-pub(super) async fn offering(
+/// Connects, and sends `opening`. A refused caller may find the connection closed already.
+pub(super) async fn open(
+    site: &Site,
+    identity: &LocalIdentity,
+    opening: &v1::Opening,
+) -> std::io::Result<TlsStream<TcpStream>> {
+    let mut stream = handshake(site, identity, &[ALPN]).await?;
+
+    stream.write_all(&frame::encode(opening).unwrap()).await?;
+    stream.flush().await?;
+    Ok(stream)
+}
+
+/// Connects again if a pause of this machine made the caller look like one that waits for the server.
+async fn handshake(
     site: &Site,
     identity: &LocalIdentity,
     protocols: &[&[u8]],
@@ -80,6 +93,23 @@ async fn strict_mode_accepts_only_mtls() {
 }
 
 #[tokio::test]
+async fn a_caller_must_name_the_protocol() {
+    let world = World::new();
+    let site = Site::start_with(&world, Some((backend("application").await, Mode::Strict)));
+    let identity = world.identity("home", "ns/shop/sa/other");
+
+    let mut stream = handshake(&site, &identity, &[]).await.unwrap();
+    // The sidecar may have closed the connection already.
+    drop(
+        stream
+            .write_all(&frame::encode(&v1::Opening::default()).unwrap())
+            .await,
+    );
+
+    assert_eq!(name_of(&mut stream).await, None);
+}
+
+#[tokio::test]
 async fn only_gateways_may_name_another_caller() {
     let world = World::new();
     let site = Site::start_with(&world, Some((backend("application").await, Mode::Strict)));
@@ -90,16 +120,12 @@ async fn only_gateways_may_name_another_caller() {
         ("ns/shop/sa/other", caller, None),
     ] {
         let identity = world.identity("home", subject);
-        let mut stream = offering(&site, &identity, &[FORWARDED, ALPN]).await.unwrap();
-        let message = frame::encode(&v1::Opening {
+        let opening = v1::Opening {
             source,
-            pod: String::new(),
             ..v1::Opening::default()
-        })
-        .unwrap();
-        // A refused caller may find the connection closed already.
-        let name = match stream.write_all(&message).await {
-            Ok(()) => name_of(&mut stream).await,
+        };
+        let name = match open(&site, &identity, &opening).await {
+            Ok(mut stream) => name_of(&mut stream).await,
             Err(_) => None,
         };
         assert_eq!(name.as_deref(), answer, "{subject}");

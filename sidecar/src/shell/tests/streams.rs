@@ -2,9 +2,9 @@
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tombolo_daemon::Seams;
-use tombolo_proxy::transport::compat::{ALPN, MULTIPLEXED};
+use tombolo_wire::v1;
 
-use super::inbound::offering;
+use super::inbound::open;
 use super::site::{GET, Site, World, http_backend, in_time};
 use crate::config::Mode;
 
@@ -33,7 +33,11 @@ async fn a_drain_serves_the_request_that_is_on_its_way() {
     site.wait_for_admin("/readyz", "\r\n\r\nready\n").await;
 
     let caller = world.identity("home", "ns/shop/sa/web");
-    let mut connection = offering(&site, &caller, &[MULTIPLEXED, ALPN]).await.unwrap();
+    let opening = v1::Opening {
+        content: v1::opening::Content::Streams.into(),
+        ..v1::Opening::default()
+    };
+    let mut connection = open(&site, &caller, &opening).await.unwrap();
     connection.write_all(&frame(OPEN, b"")).await.unwrap();
     assert_eq!(next_kind(&mut connection).await, ACCEPT);
 

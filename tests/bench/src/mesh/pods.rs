@@ -80,7 +80,7 @@ impl Pods {
             hostname: None,
             zone: format!("zone-{}", number % 3),
             node: format!("node-{}", number % 100),
-            labels: BTreeMap::from([(SIDECAR_LABEL.to_owned(), "0.2.0".to_owned())]).into(),
+            labels: BTreeMap::from([(SIDECAR_LABEL.to_owned(), "0.8.0".to_owned())]).into(),
         }
     }
 

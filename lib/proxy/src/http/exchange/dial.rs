@@ -139,7 +139,7 @@ impl<'d> Dial<'d> {
             retirement: connected.retirement,
             tls: demand.tls,
             allowance: requests_max.map(|most| Arc::new(i64::from(most).into())),
-            // Gateways of earlier releases do not say that they have reached a sidecar.
+            // A direct connection to a sidecar in another cluster has no gateway that could say so.
             has_proxy: target.tls.is_none()
                 && (connected.handling.reads_requests || endpoint.labels.security == Security::Mtls),
         };

@@ -200,7 +200,7 @@ fn pods_with_a_sidecar_are_called_with_mtls_unless_a_policy_disables_it() {
         other => panic!("{other:?}"),
     };
     assert!(!uses_mtls(&backends, &pod));
-    let label = (SIDECAR_LABEL.to_owned(), "0.2.0".to_owned());
+    let label = (SIDECAR_LABEL.to_owned(), "0.8.0".to_owned());
     pod.endpoint.labels = BTreeMap::from([label]).into();
     assert!(uses_mtls(&backends, &pod));
     let avoiding = Backends {

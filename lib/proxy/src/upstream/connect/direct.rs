@@ -13,7 +13,7 @@ use tombolo_clusterset::model::endpoint::{Protocol, Readiness};
 use tombolo_clusterset::model::export::SessionAffinity;
 use tombolo_clusterset::{ClusterId, LinkState, Snapshot};
 
-use super::endpoint::{connect_to_sidecar, preferred_content};
+use super::endpoint::{connect_to_sidecar, content_of};
 use super::error::CONNECT_TIMEOUT;
 use super::multiplexed::Sidecar;
 use super::{Success, link};
@@ -73,7 +73,7 @@ pub(super) async fn connect(upstream: &Arc<Upstream>, route: &Route, sidecar: Si
 
     // The task continues when another attempt wins, because a silent pod must be recognised as silent.
     let upstream = Arc::clone(upstream);
-    let opening = Opening::for_self(preferred_content(route));
+    let opening = Opening::for_self(content_of(route));
     let connecting = tokio::spawn(async move { dial(&upstream, &sidecar, &opening).await });
 
     let connected = connecting.await;
@@ -140,10 +140,7 @@ fn addresses(
         });
 
         wanted
-            .map(|(one, port)| {
-                one.accepts_other_clusters(port)
-                    .then(|| SocketAddr::new(one.address, port))
-            })
+            .map(|(one, port)| one.needs_mtls(port).then(|| SocketAddr::new(one.address, port)))
             .collect()
     };
 

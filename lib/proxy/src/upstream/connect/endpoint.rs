@@ -21,7 +21,7 @@ use super::{Backend, DatagramBackend, Success, link};
 use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::stream::{ending_with_its_socket, send};
-use crate::transport::mtls::{ClientSession, Server};
+use crate::transport::mtls::Server;
 use crate::transport::opening::{Content, Mode, Opening, Origin};
 use crate::transport::{foreign, mtls};
 use crate::upstream::retirement::{Retirement, Way};
@@ -190,7 +190,7 @@ fn sidecar_of(upstream: &Upstream, address: SocketAddr, peer: &Peer) -> Option<S
 fn opening(upstream: &Upstream, route: &Route, peer: &Peer) -> Opening {
     let content = match peer {
         Peer::Gateway(_) => Content::Connection,
-        _ => preferred_content(route),
+        _ => content_of(route),
     };
     let own = upstream.process.identity.id();
     if !mtls::is_gateway(&own) {
@@ -216,9 +216,9 @@ fn opening(upstream: &Upstream, route: &Route, peer: &Peer) -> Opening {
     }
 }
 
-/// The best content for a connection of `route` to a sidecar. A refused request has an answer of its own, and
+/// The content for a connection of `route` to a sidecar. A refused request has an answer of its own, and
 /// can be repeated.
-pub(super) fn preferred_content(route: &Route) -> Content {
+pub(super) fn content_of(route: &Route) -> Content {
     match (route.version, &route.callee) {
         (Some(Version::Http1), _) => Content::Streams,
         (None, Callee::Service(_)) => Content::ConfirmedConnection,
@@ -273,7 +273,7 @@ async fn connect_to_application(
     })
 }
 
-/// With [`Content::Streams`], the result can be a stream in a multiplexed connection.
+/// With [`Content::Streams`], the result is a stream in a multiplexed connection.
 pub(super) async fn connect_to_sidecar(
     upstream: &Upstream,
     port: Option<&PortId>,
@@ -291,25 +291,25 @@ pub(super) async fn connect_to_sidecar(
     }
 
     let began = process.now();
-    let (session, own) = handshake(upstream, port, sidecar, opening, limit).await?;
+    let (stream, own) = handshake(upstream, port, sidecar, opening, limit).await?;
     let now = process.now();
     let retirement = match sidecar.remote_port {
         Some(_) => Retirement::of_way(Way::Direct(sidecar.cluster.clone(), upstream.links.clone())),
         None => Retirement::default(),
     };
 
-    if session.mode.content != Content::Streams {
+    if opening.mode.content != Content::Streams {
         return Ok(EndpointConnection {
-            stream: session.stream,
+            stream,
             own,
-            is_nested: session.mode.origin == Origin::Nested,
+            is_nested: opening.mode.origin == Origin::Nested,
             retirement,
         });
     }
 
     let rtt = link(&upstream.links.borrow(), &sidecar.cluster).rtt;
     let new = NewConnection {
-        stream: session.stream,
+        stream,
         own,
         rtt: (sidecar.cluster != process.cluster).then(|| rtt.unwrap_or(now - began)),
         retirement,
@@ -327,7 +327,7 @@ async fn handshake(
     sidecar: &Sidecar,
     opening: &Opening,
     limit: Duration,
-) -> Result<(ClientSession, Option<OwnConnection>), ConnectError> {
+) -> Result<(Stream, Option<OwnConnection>), ConnectError> {
     let address = sidecar.address;
     let server = Server {
         cluster: &sidecar.cluster,
@@ -346,7 +346,7 @@ async fn handshake(
 
         handshakes += 1;
         match mtls::connect(&upstream.process.identity, stream, server, opening).await {
-            Ok(session) => return Ok((session, own)),
+            Ok(stream) => return Ok((stream, own)),
             Err(error) if handshakes < HANDSHAKES_MAX && mtls::is_plain(&error) => {}
             Err(error) => return Err(failed(address, &format!("mTLS to {address}"), &error)),
         }

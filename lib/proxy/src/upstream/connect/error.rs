@@ -45,7 +45,7 @@ pub(super) enum ConnectError {
     NoMtlsOverUdp,
     /// The service requires mTLS from pod to pod, and the gateways do not offer it.
     #[error(
-        "the service requires mTLS from pod to pod, and the path to {0} does not offer it; it needs TCP, a sidecar in the called pod, and release 0.3 in that sidecar and in all gateways"
+        "the service requires mTLS from pod to pod, and the path to {0} does not offer it; it needs TCP and a sidecar in the called pod"
     )]
     NotEndToEnd(ClusterId),
     /// The handshake with the sidecar in another cluster failed.

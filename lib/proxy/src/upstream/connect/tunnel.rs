@@ -216,16 +216,16 @@ async fn open_nested(
     }
 
     let (flow, _) = success.backend.into_stream().map_err(failed)?;
-    let session = offer.finish(flow).await.map_err(failed)?;
-    let Some(key) = key.filter(|_| session.mode.content == Content::Streams) else {
-        success.backend = Backend::Connection(session.stream, None);
+    let stream = offer.finish(flow).await.map_err(failed)?;
+    let Some(key) = key else {
+        success.backend = Backend::Connection(stream, None);
         return Ok(success);
     };
 
     let now = process.now();
     let rtt = link(&upstream.links.borrow(), cluster).rtt;
     let new = NewConnection {
-        stream: session.stream,
+        stream,
         own: None,
         rtt: Some(rtt.unwrap_or(now - began)),
         retirement: success.retirement,

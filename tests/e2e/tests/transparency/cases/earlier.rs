@@ -1,4 +1,4 @@
-//! Sidecars and gateways of an earlier release work with those of this version, in each place of the path.
+//! Sidecars and gateways of the previous release work with those of this version, in each place of the path.
 
 use std::env;
 use std::net::TcpStream;
