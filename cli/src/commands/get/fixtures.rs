@@ -178,7 +178,7 @@ pub(crate) fn west() -> ObservedCluster {
     snapshot.imports = [(key(), Arc::new(import))].into_iter().collect();
     let link = LinkReport {
         load: Default::default(),
-        reset_after: None,
+        reset_after: Duration::from_secs(5),
         relay: None,
         cluster: id("east"),
         state: LinkState::Up,
