@@ -13,7 +13,7 @@ use tombolo_tunnel::liveness::{RESET_AFTER, SILENCE_MAX};
 
 const MIB: usize = 1024 * 1024;
 
-/// The longest drain. Earlier releases accepted any number, so a larger one is not an error.
+/// The longest drain. A stored configuration may have any number, so a larger one is not an error.
 const DRAIN_MAX: Duration = Duration::from_secs(3600);
 
 /// `[gateway]` of `cluster.toml`.

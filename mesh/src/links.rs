@@ -103,7 +103,7 @@ mod tests {
     fn link(name: &str, state: LinkState, rtt_ms: Option<u64>) -> LinkReport {
         LinkReport {
             load: Default::default(),
-            reset_after: None,
+            reset_after: Duration::from_secs(5),
             cluster: cluster(name),
             state,
             rtt: rtt_ms.map(Duration::from_millis),

@@ -50,7 +50,7 @@ async fn server_starts_without_agent_and_follows_its_snapshots() {
     );
     let report = LinkReport {
         load: Default::default(),
-        reset_after: None,
+        reset_after: Duration::from_secs(5),
         relay: None,
         cluster: id(EKS),
         state: LinkState::Suspect,

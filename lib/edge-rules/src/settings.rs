@@ -18,7 +18,7 @@ pub struct Settings {
     pub gzip: bool,
     /// For so long, an HTTP client may accept no data. None: 60 s, as in nginx.
     pub send_timeout_seconds: Option<NonZeroU16>,
-    /// Where HTTP listeners tell a global load balancer whether to use this cluster. Earlier releases refuse the key.
+    /// Where HTTP listeners tell a global load balancer whether to use this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health_path: Option<HealthPath>,
 }

@@ -47,7 +47,7 @@ impl CombinedLinks {
                 reset_after: None,
             });
             let mut link = best_path(reported.into_iter().chain(own.get(cluster).copied()));
-            link.reset_after = gateway.get(cluster).and_then(|report| report.reset_after);
+            link.reset_after = gateway.get(cluster).map(|report| report.reset_after);
 
             let both_lost = self.both_lost.entry(cluster.clone()).or_default();
             let lease = snapshot.lease(cluster).unwrap_or_default();
@@ -86,7 +86,7 @@ mod tests {
     fn table(state: LinkState, rtt_ms: u64) -> LinkTable {
         let report = LinkReport {
             load: Default::default(),
-            reset_after: None,
+            reset_after: Duration::from_secs(5),
             relay: None,
             cluster: cluster("gke"),
             state,

@@ -19,7 +19,7 @@ pub enum Topology {
     OwnGateways {
         /// The own cluster.
         cluster: ClusterId,
-        /// The Service. None if the agent is of an earlier release.
+        /// The Service. None if the stored settings do not name it.
         service: Option<ServiceKey>,
         /// Its addresses when the pod was created. They identify it if its name is unknown.
         addresses: Vec<IpAddr>,

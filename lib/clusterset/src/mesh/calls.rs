@@ -78,7 +78,7 @@ pub struct CallsAnswer {
     pub calls: Vec<CallCount>,
     /// The calls to servers outside the clusterset.
     pub egress: Vec<EgressCount>,
-    /// Since when these are counted, seconds since the Unix epoch. 0: the process counts none, or does not say.
+    /// Since when these are counted, seconds since the Unix epoch. 0: the process counts none.
     pub egress_since_unix: u64,
 }
 

@@ -90,10 +90,10 @@ pub struct NodePod {
     pub is_requested: bool,
     /// Its proxy shows this in the place of a service account token. Empty if it needs none.
     pub ticket: String,
-    /// The `resourceVersion` of the pod. 0 in lists of release 0.5.
+    /// The `resourceVersion` of the pod. 0 if a stored record lacks it.
     #[serde(skip_serializing_if = "is_zero")]
     pub version: u64,
-    /// On what `is_requested` rests. None in lists of release 0.5, and for a pod that has never been in node mode.
+    /// On what `is_requested` rests. None for a pod that has never been in node mode, and if a stored record lacks it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decided_at: Option<Versions>,
 }

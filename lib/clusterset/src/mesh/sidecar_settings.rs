@@ -22,7 +22,7 @@ pub struct SidecarSettings {
     pub region: String,
     /// Address of [`crate::mesh::MESH_SERVICE`] for each IP family. Names may not resolve yet when a sidecar starts.
     pub mesh: Vec<SocketAddr>,
-    /// That Service. A sidecar resolves its name if the addresses do not answer. None if the agent is of an earlier release.
+    /// That Service. A sidecar resolves its name if the addresses do not answer. Stored settings may lack it.
     #[serde(default)]
     pub mesh_service: Option<ServiceKey>,
     /// Trust domain of the clusterset.

@@ -9,7 +9,7 @@ use tombolo_clusterset::operations::caller_reports::CallerReport;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_wire::local::AgentConnection;
 use tombolo_wire::v1;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::Telemetry;
 use super::ledger::{JudgedCall, RunningCall, Ticket};
@@ -151,19 +151,14 @@ impl Telemetry {
             return true;
         };
 
-        // Commands name the clusters with an older agent.
-        let is_outdated = status.code() == Code::Unimplemented;
-        if !is_outdated {
-            self.process.warn(|suppressed| {
-                tracing::warn!(
-                    error = status.message(),
-                    suppressed,
-                    "cannot report the calls to a drained or drilled cluster"
-                );
-            });
-        }
-
-        is_outdated
+        self.process.warn(|suppressed| {
+            tracing::warn!(
+                error = status.message(),
+                suppressed,
+                "cannot report the calls to a drained or drilled cluster"
+            );
+        });
+        false
     }
 
     fn running_step(&self) -> Option<DrainStep> {

@@ -1,5 +1,6 @@
 use super::*;
 use tombolo_test_support::fixtures::{self, cluster, key};
+use tombolo_tunnel::liveness::RESET_AFTER;
 use tombolo_wire::convert::LinkReport;
 
 #[test]
@@ -44,7 +45,7 @@ fn tunnels_that_calls_bypass_are_probed_fast() {
             cluster: cluster("gke"),
             state,
             load: Default::default(),
-            reset_after: None,
+            reset_after: RESET_AFTER,
             relay: None,
             rtt: None,
             transport: String::new(),

@@ -29,10 +29,10 @@ pub struct LinkReport {
     pub reason: String,
     /// Where sidecars on this machine can open flows to the cluster. None if the gateway accepts no tunnels.
     pub relay: Option<std::net::SocketAddr>,
-    /// What the link carries. Gateways before release 0.4 report nothing.
+    /// What the link carries.
     pub load: LinkLoad,
     /// See [`tombolo_clusterset::Link::reset_after`].
-    pub reset_after: Option<Duration>,
+    pub reset_after: Duration,
 }
 
 /// What a link carries. Rates are averages over ten seconds.
@@ -62,7 +62,7 @@ impl TryFrom<&v1::Link> for LinkReport {
             reversed: link.reversed,
             reason: text("reason", &link.reason)?,
             relay: link.relay.parse().ok(),
-            reset_after: (link.reset_after_ms != 0).then(|| Duration::from_millis(link.reset_after_ms)),
+            reset_after: Duration::from_millis(link.reset_after_ms),
             load: LinkLoad {
                 tunnels: link.tunnels,
                 flows: link.flows,
@@ -92,8 +92,7 @@ impl From<&LinkReport> for v1::Link {
             sent_bytes_per_second: link.load.sent_bytes_per_second,
             received_bytes_per_second: link.load.received_bytes_per_second,
             loss_per_million: link.load.loss_per_million,
-            reset_after_ms: (link.reset_after)
-                .map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            reset_after_ms: u64::try_from(link.reset_after.as_millis()).unwrap_or(u64::MAX),
         }
     }
 }

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::peers::reachability::LinkState;
 use tombolo_daemon::seam::Seams;
-use tonic::Code;
 use tracing::warn;
 
 use super::subscription::{Event, TaskGuard, follow};
@@ -20,9 +18,6 @@ use crate::v1::gateway_client::GatewayClient;
 
 /// Most links that a sidecar accepts from `mesh`. A clusterset has at most 250 clusters.
 const LINKS_MAX: usize = 1_000;
-
-/// How often a sidecar asks a `mesh` of an earlier release, which has no links. Thousands of sidecars do so.
-const UNSUPPORTED_RETRY: Duration = Duration::from_secs(60);
 
 /// All links of this cluster, by the other cluster.
 pub type LinkTable = BTreeMap<ClusterId, LinkReport>;
@@ -56,16 +51,7 @@ impl LinksFeed {
         let task = tokio::spawn(async move {
             let open = || {
                 let mut client = client.clone();
-                async move {
-                    let opened = client.watch_link_states(v1::WatchLinkStatesRequest {}).await;
-                    if opened
-                        .as_ref()
-                        .is_err_and(|status| status.code() == Code::Unimplemented)
-                    {
-                        tokio::time::sleep(UNSUPPORTED_RETRY).await;
-                    }
-                    opened
-                }
+                async move { client.watch_link_states(v1::WatchLinkStatesRequest {}).await }
             };
             follow("links", seams, open, |event| {
                 match event {

@@ -11,7 +11,7 @@ use tombolo_clusterset::model::snapshot::{Delta, Interest, diff};
 use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::Clock;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 use tracing::warn;
 
 use super::events::{
@@ -104,30 +104,14 @@ impl SnapshotFeed {
             needs.resume(stored);
         }
 
-        let client = agent.client().max_decoding_message_size(SNAPSHOT_MESSAGE_MAX);
         let mesh = agent
             .mesh_client()
             .max_decoding_message_size(SNAPSHOT_MESSAGE_MAX);
         let asking = needs.clone();
         let open = move || {
-            let mut client = client.clone();
             let mut mesh = mesh.clone();
             let needs = asking.clone();
-            async move {
-                match mesh.watch_needed(needs.requests()).await {
-                    // The agent is of an older version, and sends everything.
-                    Err(status) if status.code() == Code::Unimplemented => {
-                        let everything = Interest {
-                            policies: true,
-                            cluster_services: true,
-                            ..Interest::default()
-                        };
-                        let request = v1::WatchSnapshotRequest::from(&everything);
-                        client.watch_snapshot(request).await
-                    }
-                    opened => opened,
-                }
-            }
+            async move { mesh.watch_needed(needs.requests()).await }
         };
         Self::follow(cluster, Some(needs), stored, seams, open)
     }

@@ -10,7 +10,7 @@ use super::snapshots::each_event;
 use crate::convert::{InvalidField, SnapshotBatch, compat};
 use crate::v1;
 
-/// Encodes `snapshot` with everything in it. Each value appears once, in the form that every release reads.
+/// Encodes `snapshot` with everything in it. Each value appears once.
 #[must_use]
 pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     let everything = Interest {

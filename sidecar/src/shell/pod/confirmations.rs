@@ -17,7 +17,7 @@ use tombolo_proxy::inbound::Tolerance;
 use tombolo_traffic_api::Object;
 use tombolo_wire::local::{AgentConnection, SnapshotFeed};
 use tombolo_wire::v1::ConfirmRequest;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// Time limit of a confirmation, and the pause after a failed one.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,12 +58,11 @@ pub(super) async fn keep(
         };
         let sent = timeout(CONFIRM_TIMEOUT, mesh.mesh_client().confirm(request)).await;
         let pause = match sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
-            // An earlier release of `mesh` does not know the call.
-            Err(status) if status.code() != Code::Unimplemented => {
+            Ok(_) => CONFIRM_EVERY,
+            Err(status) => {
                 tracing::debug!(%status, "policies not confirmed");
                 CONFIRM_TIMEOUT
             }
-            _ => CONFIRM_EVERY,
         };
         let have_changed =
             |newest: &Option<Arc<Snapshot>>| access_policies(newest.as_deref(), &namespace) != policies;
@@ -97,7 +96,7 @@ fn access_policies(snapshot: Option<&Snapshot>, namespace: &Namespace) -> Vec<(S
 /// None for a document that the sidecar cannot read, and so does not enforce.
 fn fingerprint_of((name, policy): &(String, Arc<PolicyObject>)) -> Option<u64> {
     let mut document: Value = serde_json::from_str(&policy.document).ok()?;
-    // The document has these fields in another form, because earlier sidecars read it too.
+    // The document may have these fields in another form than the policy of which the agent takes its fingerprint.
     if let Some(object) = Object::from_snapshot(policy) {
         for field in ["mtls", "egress", "rules"] {
             if let Some(value) = object.spec.get(field) {

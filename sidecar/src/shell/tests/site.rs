@@ -336,7 +336,7 @@ impl Site {
         let report = |(id, state, rtt): &(&str, LinkState, u64)| {
             let report = LinkReport {
                 load: Default::default(),
-                reset_after: None,
+                reset_after: Duration::from_secs(5),
                 cluster: cluster(id),
                 state: *state,
                 rtt: Some(Duration::from_millis(*rtt)),

@@ -43,7 +43,7 @@ impl Peer {
                 .one_way_reason()
                 .unwrap_or_else(|| self.reason(used).to_owned()),
             load: LinkLoad::default(),
-            reset_after: Some(self.settings.reset_after),
+            reset_after: self.settings.reset_after,
         }
     }
 

@@ -11,9 +11,9 @@ use super::*;
 const SEEDS: u64 = 3_000;
 const EVENTS: usize = 200;
 
-/// The rules of release 0.5 that a run uses instead of today's.
+/// A wrong rule that a run uses instead of the real one, to show that the simulation finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OldRule {
+enum Mutant {
     TrustsWatches,
     TakesEveryList,
     StartsRefusedPods,
@@ -36,7 +36,7 @@ struct Replica {
 }
 
 struct Run {
-    old: Option<OldRule>,
+    mutant: Option<Mutant>,
     history: Vec<Revision>,
     /// The revision that has created the pod.
     created: usize,
@@ -64,7 +64,7 @@ impl Revision {
 }
 
 impl Run {
-    fn new(old: Option<OldRule>, rng: &mut StdRng) -> Self {
+    fn new(mutant: Option<Mutant>, rng: &mut StdRng) -> Self {
         let labelled = Revision {
             of_namespace: Some(NODE),
             ..Revision::default()
@@ -76,7 +76,7 @@ impl Run {
         });
 
         Self {
-            old,
+            mutant,
             history: vec![Revision::default(), labelled, labelled],
             created: 2,
             replicas,
@@ -186,7 +186,7 @@ impl Run {
     fn list(&self, replica: Replica) -> Option<(NodePod, usize)> {
         let (mut pod, namespace) = self.view(replica);
         let revision = replica.namespaces.max(replica.pods);
-        if self.old == Some(OldRule::TrustsWatches) {
+        if self.mutant == Some(Mutant::TrustsWatches) {
             let of_pod = self.history[replica.pods].of_pod;
             pod.is_requested = is_requested(namespace.label.as_deref(), of_pod, pod.status.is_some());
             return Some((pod, revision));
@@ -201,8 +201,8 @@ impl Run {
 
     fn receive(&mut self, listed: &NodePod, revision: usize) -> Result<(), &'static str> {
         let pod = self.pod.get_or_insert_with(|| listed.clone());
-        match self.old {
-            Some(OldRule::TakesEveryList) => pod.clone_from(listed),
+        match self.mutant {
+            Some(Mutant::TakesEveryList) => pod.clone_from(listed),
             _ => pod.update(listed),
         }
         if listed.is_requested {
@@ -237,8 +237,8 @@ impl Run {
             _ => {}
         }
 
-        let starts_unprotected = match self.old {
-            Some(OldRule::StartsRefusedPods) => next_step(*facts) == Step::CleanUp,
+        let starts_unprotected = match self.mutant {
+            Some(Mutant::StartsRefusedPods) => next_step(*facts) == Step::CleanUp,
             _ => starts_without_proxy(*facts),
         };
         if starts_unprotected && self.has_asked_since(self.created) {
@@ -272,10 +272,10 @@ impl Run {
 }
 
 /// The first seed that fails, and why.
-fn first_failure(old: Option<OldRule>) -> Option<(u64, &'static str)> {
+fn first_failure(mutant: Option<Mutant>) -> Option<(u64, &'static str)> {
     (0..SEEDS).find_map(|seed| {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut run = Run::new(old, &mut rng);
+        let mut run = Run::new(mutant, &mut rng);
         let result = (0..EVENTS).try_for_each(|_| run.event(&mut rng));
         Some((seed, result.and_then(|()| run.converge()).err()?))
     })
@@ -287,16 +287,16 @@ fn no_order_of_events_leaves_a_pod_unprotected() {
 }
 
 #[test]
-fn each_rule_of_release_0_5_does() {
-    for old in [
-        OldRule::TrustsWatches,
-        OldRule::TakesEveryList,
-        OldRule::StartsRefusedPods,
+fn each_wrong_rule_does() {
+    for mutant in [
+        Mutant::TrustsWatches,
+        Mutant::TakesEveryList,
+        Mutant::StartsRefusedPods,
     ] {
-        let (_, failure) = first_failure(Some(old)).unwrap();
+        let (_, failure) = first_failure(Some(mutant)).unwrap();
         assert!(
             failure.contains("opened") || failure.contains("unprotected"),
-            "{old:?}: {failure}"
+            "{mutant:?}: {failure}"
         );
     }
 }
