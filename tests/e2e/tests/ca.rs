@@ -5,12 +5,10 @@ mod sources;
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use serde_json::Value;
-use tombolo_test_support::isolated;
 use tombolo_test_support::openssl::{AUTHORITY, Authority, RSA, verify};
-use tombolo_test_support::{Clusterset, Running, eventually, within};
+use tombolo_test_support::{Clusterset, eventually, within};
 
 use crate::client::{LIMIT, curl, listener, wait_for};
 use crate::shop::Shop;

@@ -287,7 +287,8 @@ fn open_connections_end_after_a_failback_or_a_withdrawn_grant_and_not_before() {
 fn a_member_of_the_last_release_follows_a_drain() {
     let stage = Stage::start("{}");
     let addresses = stage.addresses(AKS);
-    let _last_release = stage.run_last_release(AKS);
+    let _last_release =
+        ["agent", "gateway", "sidecar"].map(|role| stage.clusterset.run_last_release(AKS, role, role));
     for address in addresses {
         within(3 * LIMIT, "AKS reaches basket", || http_get(address));
     }

@@ -4,7 +4,6 @@ use std::fs;
 
 use tombolo_test_support::{Clusterset, eventually};
 
-use crate::ca::earlier::replace_eks;
 use crate::client::{LIMIT, assert_answer, curl, imported, listener, wait_for};
 use crate::shop::Shop;
 use crate::{AKS, EKS, GKE};
@@ -114,14 +113,21 @@ fn sidecars_of_a_shared_network_pass_no_gateway() {
 }
 
 #[test]
-#[ignore = "needs an earlier release; `make earlier` runs it"]
-fn a_member_of_the_previous_release_uses_mtls_from_pod_to_pod() {
+#[ignore = "needs the last release; `make earlier` runs it"]
+fn a_member_of_the_last_release_uses_mtls_from_pod_to_pod() {
     let shop = Shop::start();
     let to_previous = listener(&shop.clusterset, AKS, "front");
     let from_previous = listener(&shop.clusterset, EKS, "back");
     let without_sidecar = imported(&shop.clusterset, AKS, "back");
 
-    let _previous = replace_eks(&shop.clusterset);
+    let processes = [
+        ("agent", "agent"),
+        ("gateway", "gateway"),
+        ("dns", "dns"),
+        ("sidecar", "sidecar --workload shop/client"),
+        ("sidecar-front", "sidecar --workload shop/front"),
+    ];
+    let _previous = processes.map(|(role, command)| shop.clusterset.run_last_release(EKS, role, command));
     for address in [to_previous, from_previous, without_sidecar] {
         wait_for(200, address, "/", &[]);
     }

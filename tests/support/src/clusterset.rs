@@ -185,23 +185,22 @@ impl Clusterset {
         }
     }
 
-    /// Writes the `cluster.toml` of a cluster for an earlier release, which knows no `[edge]`. Returns its path.
+    /// Runs the process `role` of `cluster` from the program in `TOMBOLO_EARLIER_BIN`, until the result is dropped. `command` has the
+    /// words that start it, such as `sidecar --workload shop/client`.
     ///
     /// # Panics
-    /// If it cannot be written.
+    /// If the variable is not set.
     #[must_use]
-    pub fn earlier_config(&self, cluster: &str) -> PathBuf {
-        let path = self.clusters().join(cluster).join("earlier.toml");
-        let text = fs::read_to_string(path.with_file_name("cluster.toml")).expect("readable");
-        let sections: Vec<&str> = text
-            .split("\n\n")
-            .filter(|one| !one.starts_with("[edge]"))
-            .collect();
-        // A process that has just been started may be reading the file.
-        let unfinished = path.with_extension("new");
-        fs::write(&unfinished, sections.join("\n\n")).expect("written");
-        fs::rename(unfinished, &path).expect("moved");
-        path
+    pub fn run_last_release(&self, cluster: &str, role: &str, command: &str) -> Running {
+        let program = std::env::var_os("TOMBOLO_EARLIER_BIN")
+            .expect("TOMBOLO_EARLIER_BIN is the `tombolo` of the last release");
+        self.kill(cluster, Some(role), Duration::from_mins(10));
+
+        let config = self.clusters().join(cluster).join("cluster.toml");
+        let data_dir = self.data_dir().join("clusters").join(cluster);
+        let mut process = isolated(program);
+        process.args(command.split(' ')).arg("--config").arg(config);
+        Running::start(process.env("TOMBOLO_CLUSTER_DATA_DIR", data_dir))
     }
 
     /// Sets an environment variable of all processes that start from now on.

@@ -96,7 +96,7 @@ fn access_policies(snapshot: Option<&Snapshot>, namespace: &Namespace) -> Vec<(S
 /// None for a document that the sidecar cannot read, and so does not enforce.
 fn fingerprint_of((name, policy): &(String, Arc<PolicyObject>)) -> Option<u64> {
     let mut document: Value = serde_json::from_str(&policy.document).ok()?;
-    // The document may have these fields in another form than the policy of which the agent takes its fingerprint.
+    // An agent of 0.7 disguises these fields in the document, but takes its fingerprint of the plain policy.
     if let Some(object) = Object::from_snapshot(policy) {
         for field in ["mtls", "egress", "rules"] {
             if let Some(value) = object.spec.get(field) {

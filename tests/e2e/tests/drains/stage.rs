@@ -1,6 +1,5 @@
 //! The demo with the service `shop/basket`, whose servers and callers belong to the test.
 
-use std::env;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use tombolo_test_support::{Clusterset, Running, http_get_within, isolated, time_limit, within};
+use tombolo_test_support::{Clusterset, http_get_within, time_limit, within};
 
 use crate::client::{LIMIT, imported, listener};
 use crate::requests::manifests::exported;
@@ -76,22 +75,6 @@ impl Stage {
                 },
             );
         }
-    }
-
-    /// Runs the processes of `cluster` from the release in `TOMBOLO_EARLIER_BIN`, until the result is dropped.
-    pub(crate) fn run_last_release(&self, cluster: &str) -> [Running; 3] {
-        let binary = env::var_os("TOMBOLO_EARLIER_BIN")
-            .expect("TOMBOLO_EARLIER_BIN is the `tombolo` of the last release");
-        let data_dir = self.clusterset.data_dir().join("clusters").join(cluster);
-
-        ["agent", "gateway", "sidecar"].map(|role| {
-            self.clusterset
-                .kill(cluster, Some(role), Duration::from_secs(300));
-            let mut command = isolated(&binary);
-            command.args([role, "--config"]);
-            command.arg(self.clusterset.clusters().join(cluster).join("cluster.toml"));
-            Running::start(command.env("TOMBOLO_CLUSTER_DATA_DIR", &data_dir))
-        })
     }
 
     /// Runs a command that must succeed.

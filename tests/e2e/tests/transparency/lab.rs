@@ -1,15 +1,13 @@
 //! Two clusters, and services that a client in the first one reaches in several ways.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tombolo_test_support::isolated;
-use tombolo_test_support::{Clusterset, eventually, within};
+use tombolo_test_support::{Clusterset, Running, eventually, within};
 
 /// The clusters, with the second byte of their addresses.
 const CLUSTERS: [(&str, u8); 2] = [("near", 11), ("far", 12)];
@@ -297,23 +295,14 @@ impl Running {
             .json(&["explain", "request", "GET", &url, "--from", "near"])
     }
 
-    /// Runs the process `role` of `cluster` from another program, until the result is dropped.
-    pub(super) fn replace(&self, cluster: &str, role: &str, binary: &OsStr) -> impl Drop + use<> {
-        let words = match role {
+    /// Runs the process `role` of `cluster` from the last release, until the result is dropped.
+    pub(super) fn replace(&self, cluster: &str, role: &str) -> Running {
+        let command = match role {
             "sidecar" => "sidecar --workload shop/client",
             "sidecar-server" => "sidecar --workload shop/server",
             role => role,
         };
-        self.clusterset.kill(cluster, Some(role), 10 * TIMEOUT);
-
-        let mut command = isolated(binary);
-        command.args(words.split(' ')).arg("--config");
-        command.arg(self.clusterset.earlier_config(cluster));
-        command.env(
-            "TOMBOLO_CLUSTER_DATA_DIR",
-            self.clusterset.data_dir().join("clusters").join(cluster),
-        );
-        tombolo_test_support::Running::start(&mut command)
+        self.clusterset.run_last_release(cluster, role, command)
     }
 
     /// Adds a policy to both clusters.

@@ -1,6 +1,5 @@
-//! Sidecars and gateways of the previous release work with those of this version, in each place of the path.
+//! Sidecars and gateways of the last release work with those of this version, in each place of the path.
 
-use std::env;
 use std::net::TcpStream;
 
 use tombolo_test_support::eventually;
@@ -9,10 +8,8 @@ use super::peer::{GET, POST, Server, TIMEOUT, ask, ask_over, connect};
 use crate::transparency::lab::{Lab, Way};
 
 #[test]
-#[ignore = "needs an earlier release; `make earlier` runs it"]
+#[ignore = "needs the last release; `make earlier` runs it"]
 fn earlier_sidecars_and_new_ones_call_each_other() {
-    let binary =
-        env::var_os("TOMBOLO_EARLIER_BIN").expect("TOMBOLO_EARLIER_BIN is the path of an earlier `tombolo`");
     for replaced in [
         &[("near", "sidecar")][..],
         &[("near", "gateway")],
@@ -24,7 +21,7 @@ fn earlier_sidecars_and_new_ones_call_each_other() {
         let lab = lab.start();
         let _earlier: Vec<_> = replaced
             .iter()
-            .map(|(cluster, role)| lab.replace(cluster, role, &binary))
+            .map(|(cluster, role)| lab.replace(cluster, role))
             .collect();
         for service in services {
             let _server = Server::answering(service.servers[0], |_| 200);
