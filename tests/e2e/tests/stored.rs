@@ -186,7 +186,8 @@ pub(crate) fn ask_restored_broker(clusterset: &Clusterset, command: &[&str]) -> 
     fs::write(&config, toml).expect("a configuration");
     let config = text(&config);
     let backup = text(&clusterset.path("backup"));
-    let restore = || clusterset.tombolo(&["broker", "restore", "--from", &backup, "--config", &config]);
+    let restore =
+        || clusterset.tombolo(&["broker", "restore", "--from-backup", &backup, "--config", &config]);
 
     fs::write(restored.join("data/kek"), [7; 32]).expect("another key");
     let refused = restore();
