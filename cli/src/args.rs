@@ -239,7 +239,7 @@ pub(crate) enum Command {
         /// DNS name, for example checkout.shop.svc.clusterset.local
         name: String,
         /// The cluster on this machine whose DNS server is asked
-        #[arg(long, alias = "from", conflicts_with = "contexts")]
+        #[arg(long, conflicts_with = "contexts")]
         cluster: Option<ClusterId>,
         /// Record type: A, AAAA, SRV, TXT, SOA or NS
         #[arg(long = "type", default_value = "A", value_name = "TYPE")]
@@ -400,38 +400,5 @@ mod tests {
             let parsed = Args::try_parse_from(words.clone());
             assert_eq!(parsed.is_ok(), is_valid, "{:?}", words.collect::<Vec<_>>());
         }
-    }
-
-    #[test]
-    fn aliases_mean_the_same_as_their_options() {
-        let parse = |line: &str| match Args::try_parse_from(line.split(' ')) {
-            Ok(args) => format!("{args:?}"),
-            Err(error) => panic!("{line}: {error}"),
-        };
-        let check = |command: &str, old: &str, new: &str| {
-            assert_eq!(
-                parse(&format!("tombolo {command} {old}")),
-                parse(&format!("tombolo {command} {new}"))
-            );
-        };
-
-        for command in [
-            "join --context a",
-            "leave --context a",
-            "upgrade --context a",
-            "install --print",
-            "install dns --context a",
-            "install broker --context a",
-        ] {
-            check(command, "--namespace mesh", "--tombolo-namespace mesh");
-        }
-        check("upgrade --context a", "--plan", "--dry-run");
-        check("explain shop/web", "--cluster a", "--from a");
-        check("resolve shop/web", "--from a", "--cluster a");
-        check("join --context a", "--compare-context b", "--peer-context b");
-        check("broker restore --config a", "--from b", "--from-backup b");
-        check("install broker --context a", "--restore b", "--from-backup b");
-        check("broker set-address --id 1", "--no-dns-name", "--remove-dns-name");
-        check("grant reserve shop", "--clusters a,b", "--exporters a,b");
     }
 }

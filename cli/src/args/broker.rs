@@ -57,7 +57,7 @@ pub(crate) enum BrokerCommand {
         #[arg(long, value_name = "NAME", group = "change")]
         dns_name: Option<DnsName>,
         /// Remove the DNS name
-        #[arg(long, alias = "no-dns-name", group = "change", conflicts_with = "dns_name")]
+        #[arg(long, group = "change", conflicts_with = "dns_name")]
         remove_dns_name: bool,
         /// Do not check that the broker answers there
         #[arg(long)]
@@ -121,7 +121,7 @@ pub(crate) enum BrokerCommand {
     /// the clusterset
     Restore {
         /// The backup file
-        #[arg(long = "from-backup", alias = "from", value_name = "FILE")]
+        #[arg(long = "from-backup", value_name = "FILE")]
         from: PathBuf,
         /// The broker.toml of the first broker of the restored group
         #[arg(long, value_name = "FILE")]

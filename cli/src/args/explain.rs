@@ -15,7 +15,7 @@ pub(crate) struct Explain {
     #[arg(required = true)]
     pub(crate) name: Option<String>,
     /// The calling cluster; default: that of the first --context
-    #[arg(long, alias = "cluster", required_unless_present = "contexts")]
+    #[arg(long, required_unless_present = "contexts")]
     pub(crate) from: Option<ClusterId>,
     /// Service port; default: all ports
     #[arg(long)]
@@ -46,7 +46,7 @@ pub(crate) struct ExplainRequest {
     #[arg(long, value_name = "LINE", conflicts_with_all = ["method", "url"])]
     pub(crate) log: Option<String>,
     /// The calling cluster; default: that of the first --context
-    #[arg(long, alias = "cluster", required_unless_present_any = ["log", "contexts", "gateway"])]
+    #[arg(long, required_unless_present_any = ["log", "contexts", "gateway"])]
     pub(crate) from: Option<ClusterId>,
     /// A client outside calls this Gateway, which the files of -f describe
     #[arg(long, value_name = "NAMESPACE/NAME", requires = "files", conflicts_with_all = ["log", "labels", "contexts"])]

@@ -37,7 +37,6 @@ pub(crate) enum Grant {
         /// Clusters that may export, separated by commas
         #[arg(
             long = "exporters",
-            alias = "clusters",
             value_name = "EXPORTERS",
             value_delimiter = ',',
             required = true

@@ -35,7 +35,7 @@ pub(crate) struct KubeLocation {
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
     /// Namespace of Tombolo in the cluster
-    #[arg(long = "tombolo-namespace", alias = "namespace", default_value = DEFAULT_NAMESPACE)]
+    #[arg(long = "tombolo-namespace", default_value = DEFAULT_NAMESPACE)]
     pub(crate) namespace: Label,
 }
 
@@ -103,7 +103,7 @@ pub(crate) struct Install {
     #[arg(long)]
     pub(crate) cluster: Option<ClusterId>,
     /// Namespace of Tombolo
-    #[arg(long = "tombolo-namespace", alias = "namespace", default_value = DEFAULT_NAMESPACE)]
+    #[arg(long = "tombolo-namespace", default_value = DEFAULT_NAMESPACE)]
     pub(crate) namespace: Label,
     #[command(flatten)]
     pub(crate) flags: InstallFlags,
@@ -172,7 +172,7 @@ pub(crate) struct InstallBroker {
     #[arg(long = "source-range", value_name = "CIDR")]
     pub(crate) source_ranges: Vec<ipnet::IpNet>,
     /// Start the brokers from this backup, in the same or another cluster. --out must have the `kek` of the former brokers
-    #[arg(long = "from-backup", alias = "restore", value_name = "FILE")]
+    #[arg(long = "from-backup", value_name = "FILE")]
     pub(crate) restore: Option<PathBuf>,
     /// Folder to write the operator's identity and the key-encryption key to
     #[arg(long, value_name = "DIR", default_value = "tombolo-operator")]
@@ -189,7 +189,7 @@ pub(crate) struct BrokerKube {
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
     /// Namespace of the brokers
-    #[arg(long = "tombolo-namespace", alias = "namespace", default_value = tombolo_install::brokers::DEFAULT_NAMESPACE)]
+    #[arg(long = "tombolo-namespace", default_value = tombolo_install::brokers::DEFAULT_NAMESPACE)]
     pub(crate) namespace: Label,
 }
 
@@ -212,7 +212,7 @@ pub(crate) struct Upgrade {
     #[command(flatten)]
     pub(crate) kube: Kube,
     /// Only show what would change, and in which order
-    #[arg(long, alias = "plan")]
+    #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) flags: InstallFlags,

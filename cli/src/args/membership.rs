@@ -77,7 +77,7 @@ pub(crate) struct JoinKube {
     #[command(flatten)]
     pub(crate) wait: Wait,
     /// Kubeconfig context of another member, to check for overlapping address ranges; repeatable
-    #[arg(long = "peer-context", alias = "compare-context", value_name = "CONTEXT")]
+    #[arg(long = "peer-context", value_name = "CONTEXT")]
     pub(crate) compare: Vec<String>,
     /// Do not change the cluster's DNS, neither now nor at upgrades (same as dns.hook: false in the values)
     #[arg(long)]

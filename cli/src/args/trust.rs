@@ -113,7 +113,7 @@ pub(crate) enum Operator {
     Revoke {
         /// Its name, as shown by `operator list`
         name: OperatorName,
-        /// Also if it is not listed, because brokers of an earlier release have certified it
+        /// Also if it is not listed, because the brokers have no record of its certificate
         #[arg(long)]
         unlisted: bool,
     },

@@ -85,9 +85,8 @@ impl Service {
         !self.manifest.ports.iter().any(is_http)
     }
 
-    /// Whether proxies of release 0.7 move calls to its own name while its local pods are ready.
-    #[must_use]
-    pub fn follows_results(&self) -> bool {
+    /// Whether proxies move calls to its own name while its local pods are ready.
+    fn follows_results(&self) -> bool {
         let locality = self
             .export
             .as_ref()
@@ -100,7 +99,7 @@ impl Service {
             && locality.is_none_or(|value| value != LOCAL_FIRST)
     }
 
-    /// Whether they move all of these calls in a drain.
+    /// Whether proxies move all of these calls in a drain.
     #[must_use]
     pub fn follows_drains(&self) -> bool {
         self.follows_results() && self.is_published && self.manifest.ports.iter().all(is_http)

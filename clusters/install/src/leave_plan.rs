@@ -37,8 +37,6 @@ pub struct Installed {
     pub grace_period: Duration,
     /// Whether the cluster has an identity.
     pub has_identity: bool,
-    /// Whether its pods are of this release. Earlier ones cannot try the brokers without leaving.
-    pub is_current: bool,
     /// Whether Tombolo created the Namespace.
     pub owns_namespace: bool,
     /// Name of the Helm release, if Helm installed it.
@@ -97,15 +95,6 @@ impl Installed {
             runs: deployment.is_some(),
             grace_period: deployment.and_then(grace_period).unwrap_or_default(),
             has_identity,
-            is_current: deployment
-                .and_then(|deployment| {
-                    deployment
-                        .metadata
-                        .labels
-                        .as_ref()?
-                        .get("app.kubernetes.io/version")
-                })
-                .is_some_and(|version| version == env!("CARGO_PKG_VERSION")),
             owns_namespace: label("app.kubernetes.io/part-of").as_deref() == Some(NAME),
             helm_release: annotation("meta.helm.sh/release-name"),
             mesh: has_mesh || stored_options.is_some_and(stored_mesh),

@@ -5,19 +5,18 @@
 pub mod conditions;
 pub mod coverage;
 pub mod explain;
-pub mod http_probe;
 pub mod modes;
 pub mod network;
 mod node_mode;
 pub mod pod;
-pub mod probes;
+mod probe_ports;
 pub mod refused;
 pub mod request;
 
 use std::collections::BTreeMap;
 
 use tombolo_clusterset::mesh::{DISABLED, ENABLED, MESH_LABEL};
-use tombolo_clusterset::{Namespace, mesh::confirmation, shortened_list};
+use tombolo_clusterset::{Namespace, shortened_list};
 
 use crate::istio::{INJECT, NO_INJECTION};
 use modes::{Modes, Mtls};
@@ -125,7 +124,6 @@ impl MeshedPod {
     #[must_use]
     pub fn should_confirm(&self) -> bool {
         matches!(self.state, State::Ready | State::Partial)
-            && self.sidecar.as_deref().is_some_and(confirmation::is_supported_by)
     }
 
     /// Records that its sidecar has not done so.

@@ -37,8 +37,6 @@ pub mod progress;
 pub mod survey;
 pub mod targets;
 pub mod upgrade;
-pub mod upgrade_imports;
-pub mod upgrade_policies;
 pub mod usage;
 pub mod verify;
 pub mod webhook_key;

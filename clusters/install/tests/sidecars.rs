@@ -407,7 +407,7 @@ fn check_restored(plane: &ControlPlane, created: &Value) -> Value {
     assert_eq!(create(plane, &changed).unwrap()["spec"], changed["spec"]);
 
     let mut older = changed.clone();
-    older["metadata"]["labels"]["tombolo.io/sidecar"] = "0.2.0".into();
+    older["metadata"]["labels"]["tombolo.io/sidecar"] = "0.7.0".into();
     let foreign = serde_json::from_str(&changed.to_string().replace("east", "west")).unwrap();
     let restored = [older, foreign].map(|pod| create(plane, &pod).unwrap());
     for restored in &restored {

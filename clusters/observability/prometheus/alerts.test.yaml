@@ -19,10 +19,10 @@ tests:
               runbook: "docs/tasks/troubleshooting.md#inspect-a-process"
   - interval: 1m
     input_series:
-      - { series: 'tombolo_build_info{role="gateway",cluster="west"}', values: 1 stale }
-      - { series: 'tombolo_build_info{role="gateway",cluster="east"}', values: 1x20 }
-      - { series: 'tombolo_build_info{role="gateway",cluster="drained"}', values: 1 stale }
-      - { series: 'tombolo_agent_accepted_percent{cluster="drained"}', values: 0 stale }
+      - { series: 'tombolo_build_info{role="gateway",cluster="west",member="west"}', values: 1 stale }
+      - { series: 'tombolo_build_info{role="gateway",cluster="east",member="east"}', values: 1x20 }
+      - { series: 'tombolo_build_info{role="gateway",cluster="drained",member="drained"}', values: 1 stale }
+      - { series: 'tombolo_agent_accepted_percent{cluster="drained",member="drained"}', values: 0 stale }
     alert_rule_test:
       - { eval_time: 0m, alertname: TomboloClusterWithoutGateway, exp_alerts: [] }
       - eval_time: 15m
@@ -49,10 +49,10 @@ tests:
               runbook: "docs/tasks/troubleshooting.md#a-pod-does-not-start"
   - interval: 1m
     input_series:
-      - { series: 'tombolo_gateway_link_state{instance="a",cluster="west"}', values: 3x20 }
-      - { series: 'tombolo_gateway_link_state{instance="a",cluster="north"}', values: 1 2 3 1x17 }
-      - { series: 'tombolo_gateway_link_state{instance="a",cluster="drained"}', values: 3x20 }
-      - { series: 'tombolo_agent_accepted_percent{cluster="drained"}', values: 0x20 }
+      - { series: 'tombolo_gateway_link_state{instance="a",cluster="west",member="west"}', values: 3x20 }
+      - { series: 'tombolo_gateway_link_state{instance="a",cluster="north",member="north"}', values: 1 2 3 1x17 }
+      - { series: 'tombolo_gateway_link_state{instance="a",cluster="drained",member="drained"}', values: 3x20 }
+      - { series: 'tombolo_agent_accepted_percent{cluster="drained",member="drained"}', values: 0x20 }
     alert_rule_test:
       - { eval_time: 0m, alertname: TomboloLinkDown, exp_alerts: [] }
       - eval_time: 15m
@@ -262,12 +262,12 @@ tests:
               runbook: "docs/tasks/troubleshooting.md#requests-are-slow"
   - interval: 1m
     input_series:
-      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="west"}', values: 2 0x19 }
-      - { series: 'tombolo_agent_ready_endpoints{service="shop/far",cluster="lost"}', values: 2x20 }
-      - { series: 'tombolo_gateway_link_state{cluster="lost"}', values: 1 3x19 }
-      - { series: 'tombolo_agent_ready_endpoints{service="shop/web",cluster="west"}', values: 2 0x19 }
-      - { series: 'tombolo_agent_ready_endpoints{service="shop/web",cluster="east"}', values: 1x20 }
-      - { series: 'tombolo_agent_ready_endpoints{service="shop/dormant",cluster="west"}', values: 0x20 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="west",member="west"}', values: 2 0x19 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/far",cluster="lost",member="lost"}', values: 2x20 }
+      - { series: 'tombolo_gateway_link_state{cluster="lost",member="lost"}', values: 1 3x19 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/web",cluster="west",member="west"}', values: 2 0x19 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/web",cluster="east",member="east"}', values: 1x20 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/dormant",cluster="west",member="west"}', values: 0x20 }
     alert_rule_test:
       - { eval_time: 0m, alertname: TomboloServiceWithoutEndpoints, exp_alerts: [] }
       - eval_time: 15m
@@ -285,11 +285,11 @@ tests:
               runbook: "docs/tasks/troubleshooting.md#calls-leave-a-cluster"
   - interval: 1m
     input_series:
-      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="west"}', values: 2 0x19 }
-      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="east"}', values: 1x20 }
-      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="standby"}', values: 0x20 }
-      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="drained"}', values: 2 0x19 }
-      - { series: 'tombolo_agent_accepted_percent{cluster="drained"}', values: 0x20 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="west",member="west"}', values: 2 0x19 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="east",member="east"}', values: 1x20 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="standby",member="standby"}', values: 0x20 }
+      - { series: 'tombolo_agent_ready_endpoints{service="shop/cart",cluster="drained",member="drained"}', values: 2 0x19 }
+      - { series: 'tombolo_agent_accepted_percent{cluster="drained",member="drained"}', values: 0x20 }
     alert_rule_test:
       - { eval_time: 0m, alertname: TomboloServiceFailedOver, exp_alerts: [] }
       - eval_time: 15m

@@ -30,35 +30,18 @@ groups:
         expr: |-
           (sum_over_time(tombolo:abandoned_calls:rate5m[1d] offset 30m) or 0 * tombolo:calls:rate5m)
           / (sum_over_time(tombolo:calls:rate5m[1d] offset 30m) > 0)
-      # The label `member` names a cluster of the clusterset. `cluster` does too, unless Prometheus replaces it with its own. Processes
-      # before release 0.6 have only `cluster`, so these rules copy it.
+      # The label `member` names a cluster of the clusterset. `cluster` does too, unless Prometheus replaces it with its own.
       - record: tombolo:accepted_percent:min
-        expr: |-
-          label_replace(min by (member) (
-            tombolo_agent_accepted_percent{member!=""}
-            or label_replace(tombolo_agent_accepted_percent{member=""}, "member", "$1", "cluster", "(.*)")
-          ), "cluster", "$1", "member", "(.*)")
-      - record: tombolo:link_state
-        expr: |-
-          tombolo_gateway_link_state{member!=""}
-          or label_replace(tombolo_gateway_link_state{member=""}, "member", "$1", "cluster", "(.*)")
+        expr: label_replace(min by (member) (tombolo_agent_accepted_percent), "cluster", "$1", "member", "(.*)")
       - record: tombolo:gateways:count
-        expr: |-
-          count by (member) (
-            tombolo_build_info{role="gateway", member!=""}
-            or label_replace(tombolo_build_info{role="gateway", member=""}, "member", "$1", "cluster", "(.*)")
-          )
+        expr: count by (member) (tombolo_build_info{role="gateway"})
       - record: tombolo:ready_endpoints:max
-        expr: |-
-          max by (service, member) (
-            tombolo_agent_ready_endpoints{member!=""}
-            or label_replace(tombolo_agent_ready_endpoints{member=""}, "member", "$1", "cluster", "(.*)")
-          )
+        expr: max by (service, member) (tombolo_agent_ready_endpoints)
       # A cluster that no gateway reaches has no usable endpoints.
       - record: tombolo:usable_endpoints:max
         expr: |-
           label_replace(
-            tombolo:ready_endpoints:max unless on (member) min by (member) (tombolo:link_state) == 3
+            tombolo:ready_endpoints:max unless on (member) min by (member) (tombolo_gateway_link_state) == 3
             or 0 * tombolo:ready_endpoints:max,
             "cluster", "$1", "member", "(.*)"
           )
@@ -93,7 +76,7 @@ groups:
           description: "New pods with a sidecar cannot start on its node. Look at its pod with `kubectl describe`, and at its log."
           runbook: "docs/tasks/troubleshooting.md#a-pod-does-not-start"
       - alert: TomboloLinkDown
-        expr: tombolo:link_state == 3 unless on (member) tombolo:accepted_percent:min == 0
+        expr: tombolo_gateway_link_state == 3 unless on (member) tombolo:accepted_percent:min == 0
         for: 1m
         labels: { severity: critical }
         annotations:

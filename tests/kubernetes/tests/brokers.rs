@@ -103,7 +103,7 @@ fn brokers_are_installed_upgraded_and_replaced() {
         &replaced[0],
         &["broker", "backup", "--out", &backup.to_string_lossy()],
     );
-    let restore = ["--restore", &backup.to_string_lossy()];
+    let restore = ["--from-backup", &backup.to_string_lossy()];
     let refused = operator
         .try_install(&restore)
         .expect_err("the brokers run")

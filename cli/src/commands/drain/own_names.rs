@@ -40,14 +40,17 @@ impl OwnNames {
 
         let named = |services: &[String]| (!services.is_empty()).then(|| shortened_list(services, NAMED_MAX));
         let warnings = [
-            named(&fixed).map(|names| format!("callers in {cluster} stay with {names}: no drain moves all calls to these own names")),
+            named(&fixed).map(|names| {
+                format!("callers in {cluster} stay with {names}: no drain moves all calls to these own names")
+            }),
             named(&unproxied).map(|names| {
                 format!(
-                    "callers in {cluster} stay with {names} if they use the own name: {} lack a sidecar of release 0.7",
+                    "callers in {cluster} stay with {names} if they use the own name: {} lack a sidecar",
                     shortened_list(&pods, NAMED_MAX)
                 )
             }),
-            read.is_err().then(|| format!("callers of own names may stay in {cluster}")),
+            read.is_err()
+                .then(|| format!("callers of own names may stay in {cluster}")),
         ];
 
         let applications = read.map(|all| all.into_iter().map(|(application, _)| application).collect());

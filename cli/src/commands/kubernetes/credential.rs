@@ -23,8 +23,7 @@ const FILE_MAX: u64 = 64 * 1024;
 struct Credential {
     /// The first operator's identity. Only the broker that has created or restored the group has it.
     operator: BTreeMap<String, String>,
-    /// The identity of the broker's own operator. Brokers before 0.7 have none.
-    #[serde(default)]
+    /// The identity of the broker's own operator. It is empty until the broker has written it.
     own_operator: BTreeMap<String, String>,
     /// The group's key-encryption key. Needed for new brokers and to restore a backup.
     kek: String,
@@ -211,7 +210,8 @@ mod tests {
     #[test]
     fn credential_is_written_once_and_only_to_its_folder() {
         let folder = tempfile::tempdir().expect("a folder");
-        let text = r#"{"operator": {"key.pem": "KEY", "brokers.json": "{}"}, "kek": "00"}"#;
+        let text =
+            r#"{"operator": {"key.pem": "KEY", "brokers.json": "{}"}, "own_operator": {}, "kek": "00"}"#;
         let identity = store_credential(text, Runner::Person, folder.path()).expect("written");
         assert_eq!(
             std::fs::read_to_string(identity.join("key.pem")).expect("read"),
@@ -231,7 +231,8 @@ mod tests {
             "NEW"
         );
         for name in ["../x", "/etc/x", ".hidden", ""] {
-            let text = serde_json::json!({"operator": {name: "x"}, "kek": "00"}).to_string();
+            let text =
+                serde_json::json!({"operator": {name: "x"}, "own_operator": {}, "kek": "00"}).to_string();
             store_credential(&text, Runner::Person, folder.path()).expect_err(name);
         }
     }
@@ -240,7 +241,7 @@ mod tests {
     fn a_folder_with_the_key_of_another_clusterset_is_refused() {
         let folder = tempfile::tempdir().expect("a folder");
         let kek = folder.path().join("kek");
-        let text = r#"{"operator": {"key.pem": "KEY"}, "kek": "00"}"#;
+        let text = r#"{"operator": {"key.pem": "KEY"}, "own_operator": {}, "kek": "00"}"#;
 
         std::fs::write(&kek, "ff").expect("written");
         let error = store_credential(text, Runner::Person, folder.path()).expect_err("refused");
@@ -254,12 +255,12 @@ mod tests {
     #[test]
     fn a_person_prefers_the_first_operator_and_the_chart_that_of_the_broker() {
         let both = r#"{"operator": {"key.pem": "FIRST"}, "own_operator": {"key.pem": "OWN"}, "kek": "00"}"#;
-        let earlier = r#"{"operator": {"key.pem": "FIRST"}, "kek": "00"}"#;
+        let starting = r#"{"operator": {"key.pem": "FIRST"}, "own_operator": {}, "kek": "00"}"#;
         let added = r#"{"operator": {}, "own_operator": {"key.pem": "OWN"}, "kek": "00"}"#;
 
         for (text, expected) in [
             (both, ["FIRST", "OWN"]),
-            (earlier, ["FIRST"; 2]),
+            (starting, ["FIRST"; 2]),
             (added, ["OWN"; 2]),
         ] {
             let credential: Credential = serde_json::from_str(text).expect("valid");

@@ -159,7 +159,7 @@ mod tests {
             MeshedItem::from(MeshedPod {
                 namespace: Namespace::parse("shop").expect("a name"),
                 pod: name.to_owned(),
-                sidecar: has_sidecar.then(|| "0.2.0".to_owned()),
+                sidecar: has_sidecar.then(|| "0.8.0".to_owned()),
                 is_in_node_mode: false,
                 state,
                 mtls: has_sidecar.then_some(Mtls::Strict),
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(
             as_table(&items),
             "NAMESPACE  POD      SIDECAR  READY  MTLS    NOTE\n\
-             shop       web-1    0.2.0    yes    strict  -\n\
+             shop       web-1    0.8.0    yes    strict  -\n\
              shop       web-2    -        no     -       restart it\n\
              shop       batch-1  -        -      -       excepted"
         );

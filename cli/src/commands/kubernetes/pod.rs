@@ -235,7 +235,7 @@ mod tests {
                 node_mode: false,
                 namespace: "shop".into(),
                 pod: "web-1".into(),
-                sidecar: Some("0.2.0".into()),
+                sidecar: Some("0.8.0".into()),
                 ready: true,
                 mtls: Some("strict"),
                 state: "ready",
@@ -269,7 +269,7 @@ mod tests {
         };
         assert_eq!(
             text(&item),
-            "shop/web-1 has a sidecar of version 0.2.0\n  requested by the label\n\
+            "shop/web-1 has a sidecar of version 0.8.0\n  requested by the label\n\
              Callers\n  port 8080: only mTLS, by AccessPolicy/shop/all\n  other ports: mTLS or plain, by the default\n\
              Without the sidecar\n  incoming connections to ports 9090\n\
              NetworkPolicies\n  deny limits ingress and egress\n\

@@ -7,13 +7,8 @@ use anyhow::Result;
 use tombolo_install::options::InstallOptions;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::join::{JoinRequest, join};
-use tombolo_install::shell::node_mode::waiting_workloads;
-use tombolo_install::shell::progress::Progress;
 use tombolo_install::shell::survey::Survey;
 use tombolo_install::shell::upgrade::upgradable;
-use tombolo_install::shell::upgrade_imports::{changed_imports, changed_own_names};
-use tombolo_install::shell::upgrade_policies::changed_policies;
-use tombolo_install::upgrade_notes::moved_traffic;
 
 use super::options::installed_layers;
 use super::progress::ProgressLines;
@@ -38,26 +33,13 @@ pub(crate) async fn run(target: &GlobalOptions, args: Upgrade) -> Result<ExitCod
         installed.from,
         tombolo_install::VERSION
     ));
-    eprint_line(
-        "  1. the brokers, one after the other; clusters may be up to six minor releases behind them (`tombolo status` lists the brokers)",
-    );
+    eprint_line("  1. the brokers, one after the other (`tombolo status` lists them)");
     eprint_line(
         "  2. this cluster: CRDs, permissions, configuration, then the pods; each new pod is ready before an old one stops",
     );
     let mut progress = ProgressLines {
         dry_run: args.dry_run,
     };
-    let mut moved = moved_traffic(installed.from, request.options.mesh);
-    moved.extend(changed_imports(&cluster, installed.from).await);
-    moved.extend(changed_own_names(&cluster, installed.from, request.options.mesh).await);
-    moved.extend(changed_policies(&cluster, installed.from, &request.options).await);
-    if request.options.node_mode {
-        moved.extend(waiting_workloads(&cluster, installed.from).await);
-    }
-    progress.checked(&moved);
-    let mut outcome = join(&cluster, &survey, &request, &mut progress).await;
-    if let Ok(report) = &mut outcome {
-        report.findings.extend(moved);
-    }
+    let outcome = join(&cluster, &survey, &request, &mut progress).await;
     super::join::finish(target, &cluster, &request, outcome)
 }

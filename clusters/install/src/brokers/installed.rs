@@ -1,5 +1,7 @@
 //! The existing broker group in a cluster.
 
+mod stored;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -16,7 +18,7 @@ use super::{
     BrokerOptions, BrokerValues, CHART_CONFIG_MAP, CONFIG_KEY, OPTIONS_CONFIG_MAP, ValuesFile, broker_id,
     broker_id_of_disk, name,
 };
-use crate::objects::{FIELD_MANAGER, OPTIONS_KEY};
+use crate::objects::OPTIONS_KEY;
 use crate::options::OptionError;
 use crate::platform::Platform;
 use crate::values::ContainerResources;
@@ -194,31 +196,12 @@ impl Installed {
     /// If the stored options are invalid.
     pub fn known_values(&self) -> Result<BrokerValues, OptionError> {
         let Some(text) = &self.stored_options else {
-            return Ok(self.current_values());
+            return Ok(stored::values_of_objects(self));
         };
         serde_saphyr::from_str(text).map_err(|error| OptionError::StoredOptions {
             name: OPTIONS_CONFIG_MAP,
             reason: error.to_string(),
         })
-    }
-
-    /// The options of existing brokers without stored options, read from their objects.
-    fn current_values(&self) -> BrokerValues {
-        let set = self.sets.values().find_map(|set| set.spec.as_ref());
-        let group = BrokerValues {
-            clusterset: self.clusterset.clone(),
-            brokers: u8::try_from(self.services.len())
-                .ok()
-                .filter(|count| count % 2 == 1),
-            ..BrokerValues::default()
-        };
-        group.over(set.map(values_of_set).unwrap_or_default()).over(
-            self.services
-                .values()
-                .next()
-                .map(values_of_service)
-                .unwrap_or_default(),
-        )
     }
 }
 
@@ -251,45 +234,13 @@ fn values_of_set(set: &StatefulSetSpec) -> BrokerValues {
     }
 }
 
-fn values_of_service(service: &Service) -> BrokerValues {
-    let spec = service.spec.as_ref();
-    let ranges = spec.and_then(|spec| spec.load_balancer_source_ranges.as_ref());
-    // Skip annotations that the cloud's controllers have added.
-    let is_ours = |key: &str| {
-        let entries = service.metadata.managed_fields.iter().flatten();
-        let mut ours = entries.filter(|entry| entry.manager.as_deref() == Some(FIELD_MANAGER));
-        ours.any(|entry| {
-            let fields = entry.fields_v1.as_ref();
-            let annotations = fields.and_then(|fields| fields.0.get("f:metadata")?.get("f:annotations"));
-            annotations.is_some_and(|annotations| annotations.get(format!("f:{key}")).is_some())
-        })
-    };
-    BrokerValues {
-        annotations: service
-            .metadata
-            .annotations
-            .iter()
-            .flatten()
-            .filter(|(key, _)| is_ours(key))
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect(),
-        load_balancer_class: spec.and_then(|spec| spec.load_balancer_class.clone()),
-        source_ranges: ranges
-            .into_iter()
-            .flatten()
-            .filter_map(|range| range.parse().ok())
-            .collect(),
-        ..BrokerValues::default()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
 
     use super::super::{Addresses, IdentitySource, broker, shared};
     use super::*;
-    use crate::objects::Object;
+    use crate::objects::{FIELD_MANAGER, Object};
 
     const VALUES: &str = "{clusterset: demo, brokers: 3, image: a, pullSecrets: [x], storage: 20Gi, storageClass: gp3, annotations: {internal: 'true'}, loadBalancerClass: nlb, sourceRanges: [10.0.0.0/8], resources: {cpu: '1', memory: 1Gi}}";
 

@@ -77,7 +77,7 @@ mod tests {
             (1, &[1, 2, 3], &[], &[1, 2, 3], &[1, 2, 3], &[1, 2, 3], &[]),
             // Brokers outside this cluster are counted, but not changed.
             (3, &[1, 9], &[], &[1], &[1], &[10, 1], &[]),
-            // Older brokers do not report removed members. Started brokers are not added as new ones.
+            // A broker that lags may not know a started one, which must not be added again.
             (3, &[1, 3], &[], &[1, 2, 3], &[1, 2, 3], &[4, 1, 3], &[]),
         ];
         for (count, members, removed, installed, started, to_run, to_delete) in table {

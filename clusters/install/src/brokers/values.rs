@@ -34,7 +34,7 @@ pub struct BrokerValues {
     pub storage: Option<String>,
     /// StorageClass of the disks.
     pub storage_class: Option<String>,
-    /// `lan` or `wan`. It is stored only if it was given, because earlier releases refuse unknown keys.
+    /// `lan` or `wan`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profile: Option<String>,
     /// Annotations of the load balancer Services.
@@ -125,7 +125,7 @@ impl BrokerValues {
             ),
         ];
         let is_free = |option: &str| match option {
-            // The name of the clusterset may be missing in the configuration of older brokers.
+            // Options that were read from the brokers' objects can lack the name.
             "--clusterset" if known.clusterset.is_none() => true,
             _ => !has_run,
         };

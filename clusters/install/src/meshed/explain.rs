@@ -1,6 +1,5 @@
 //! Explains the sidecar of one pod.
 
-use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use tombolo_clusterset::mesh::{ENABLED, MESH_LABEL};
 use tombolo_kubernetes::api::well_known::EDGE_LABEL;
@@ -9,7 +8,7 @@ use super::modes::PortMode;
 use super::network::{EDGE_PORT, MeshServer, SIDECAR_PORTS, SelectingPolicy, block_server, selects};
 use super::pod::{Exclusions, PodFacts};
 use super::request::{NamespaceLabel, Request};
-use super::{Mesh, MeshedPod, probes};
+use super::{Mesh, MeshedPod};
 
 /// Why a pod has a sidecar or none, and what it means for connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,17 +25,16 @@ pub struct PodExplanation {
     pub network_policies: Vec<SelectingPolicy>,
     /// What is wrong, each as a sentence.
     pub warnings: Vec<String>,
-    /// What may be wrong, or will be once mTLS is strict, each as a sentence.
+    /// What may be wrong, each as a sentence.
     pub risks: Vec<String>,
 }
 
-/// Explains `pod`. `policies` are the NetworkPolicies of its namespace, and `events` those about its failed probes.
+/// Explains `pod`. `policies` are the NetworkPolicies of its namespace.
 #[must_use]
 pub fn explain(
     mesh: &Mesh,
     pod: &PodFacts,
     policies: &[NetworkPolicy],
-    events: &[Event],
     server: &MeshServer,
 ) -> PodExplanation {
     let requested_by = match mesh.request(pod) {
@@ -69,8 +67,6 @@ pub fn explain(
     }
     let modes = mesh.modes.as_ref().filter(|_| pod.sidecar.is_some());
     let ports = modes.map(|modes| modes.of(pod)).unwrap_or_default();
-    let probes = probes::review(pod, &ports, events);
-    warnings.extend(probes.failing);
     let unread = pod
         .sidecar
         .as_ref()
@@ -83,6 +79,6 @@ pub fn explain(
         excluded: pod.excluded.clone(),
         network_policies: selecting.into_iter().map(SelectingPolicy::from).collect(),
         warnings,
-        risks: [probes.at_risk, unread].concat(),
+        risks: unread,
     }
 }

@@ -116,12 +116,7 @@ impl Modes {
         let mut ports = pod.ports.clone();
         ports.extend(leading.iter().map(|(_, port)| port.port));
         // The sidecar's own port has no mode.
-        ports.extend(
-            pod.probes
-                .iter()
-                .map(|probe| probe.port)
-                .filter(|port| *port != SIDECAR_ADMIN_PORT),
-        );
+        ports.extend(pod.probe_ports.iter().filter(|port| **port != SIDECAR_ADMIN_PORT));
         let mode = |port: Option<u16>| {
             if port.is_some_and(|port| contains_port(&pod.excluded.inbound_ports, port)) {
                 return PortMode {

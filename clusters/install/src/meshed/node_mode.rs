@@ -72,7 +72,7 @@ mod tests {
             (false, 0, State::Partial),
         ] {
             let status = Some(ProxyStatus::Joined {
-                version: "0.5.0".to_owned(),
+                version: "0.8.0".to_owned(),
                 plain_connections,
                 tolerates_plain_callers: false,
                 problem: None,

@@ -11,7 +11,7 @@ use tombolo_clusterset::mesh::{
 };
 use tombolo_injection::parts::RULES;
 
-use super::http_probe::{self, HttpProbe};
+use super::probe_ports;
 use crate::istio;
 use crate::objects::SIDECAR;
 use crate::pod_state::{PodState, pod_state};
@@ -29,10 +29,8 @@ pub struct PodFacts {
     pub ips: Vec<IpAddr>,
     /// The TCP ports that its containers declare.
     pub ports: BTreeSet<u16>,
-    /// The HTTP requests of the kubelet.
-    pub probes: Vec<HttpProbe>,
-    /// Whether all its containers are ready.
-    pub is_ready: bool,
+    /// The ports to which the kubelet sends HTTP requests.
+    pub probe_ports: BTreeSet<u16>,
     /// Connections without the sidecar.
     pub excluded: Exclusions,
     /// Its sidecar, or its proxy in node mode.
@@ -149,8 +147,7 @@ impl PodFacts {
             ports: ports
                 .filter_map(|port| u16::try_from(port.container_port).ok())
                 .collect(),
-            probes: http_probe::of(spec),
-            is_ready: pod_state(pod) == PodState::Ready,
+            probe_ports: probe_ports::of(spec),
             excluded: Exclusions {
                 inbound_ports: annotation(EXCLUDE_INBOUND_PORTS).unwrap_or_default(),
                 outbound_ports: annotation(EXCLUDE_OUTBOUND_PORTS).unwrap_or_default(),

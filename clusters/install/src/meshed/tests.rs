@@ -14,7 +14,7 @@ fn namespace(name: &str) -> Namespace {
 fn mesh(policies: &[Object]) -> Mesh {
     Mesh {
         system_namespace: namespace("tombolo-system"),
-        installation: Installation::Version("0.2.0".into()),
+        installation: Installation::Version("0.8.0".into()),
         istio_kinds: Some(false),
         namespaces: [
             (namespace("shop"), NamespaceLabel::Own),
@@ -112,29 +112,29 @@ fn each_pod_has_a_state_and_a_reason() {
             "",
         ),
         (
-            meshed("shop", "0.2.0", json!({}), ready.clone()),
+            meshed("shop", "0.8.0", json!({}), ready.clone()),
             State::Ready,
             "",
         ),
         (
-            meshed("shop", "0.1.0", json!({}), ready.clone()),
+            meshed("shop", "0.7.0", json!({}), ready.clone()),
             State::Ready,
-            "version 0.2.0 is installed; restart the pod to upgrade",
+            "version 0.8.0 is installed; restart the pod to upgrade",
         ),
         (
-            meshed("pay", "0.2.0", json!({}), ready),
+            meshed("pay", "0.8.0", json!({}), ready),
             State::Ready,
             "restart the pod to remove it",
         ),
         (
-            meshed("shop", "0.2.0", json!({}), json!({"state": {"running": {}}})),
+            meshed("shop", "0.8.0", json!({}), json!({"state": {"running": {}}})),
             State::Starting,
             "kubectl -n shop logs web-1 -c tombolo-sidecar",
         ),
         (
             meshed(
                 "shop",
-                "0.2.0",
+                "0.8.0",
                 json!({}),
                 json!({"state": {"waiting": {"reason": "ImagePullBackOff"}}}),
             ),
@@ -162,7 +162,7 @@ fn notes_say_what_the_labels_of_istio_do() {
         json!({}),
     );
     let of_istio = plain(json!({}), json!({"initContainers": [{"name": "istio-proxy"}]}));
-    let ready = meshed("legacy", "0.2.0", json!({}), json!({"ready": true}));
+    let ready = meshed("legacy", "0.8.0", json!({}), json!({"ready": true}));
     for (istio_kinds, pod, state, note) in [
         (Some(true), &requested, State::Missing, "istio-injection=enabled"),
         (
@@ -241,7 +241,7 @@ fn mode_of_a_pod_is_that_of_its_ports() {
             Mtls::Permissive,
         ),
     ] {
-        let pod = meshed("shop", "0.2.0", annotations, json!({"ready": true}));
+        let pod = meshed("shop", "0.8.0", annotations, json!({"ready": true}));
         assert_eq!(
             mesh(&policies).describe(&pod).mtls,
             Some(expected),
@@ -254,10 +254,10 @@ fn mode_of_a_pod_is_that_of_its_ports() {
 fn explanation_names_the_object_that_decides() {
     let mesh = mesh(&[policy("all", json!({"mtls": "Strict"}))]);
     let excluded = json!({"tombolo.io/exclude-inbound-ports": "9090"});
-    let pod = meshed("shop", "0.2.0", excluded, json!({"ready": true}));
+    let pod = meshed("shop", "0.8.0", excluded, json!({"ready": true}));
     let deny = json!({"metadata": {"name": "deny"}, "spec": {"podSelector": {}, "policyTypes": ["Egress"]}});
     let policies = [serde_json::from_value(deny).unwrap()];
-    let explained = explain::explain(&mesh, &pod, &policies, &[], &network::MeshServer::default());
+    let explained = explain::explain(&mesh, &pod, &policies, &network::MeshServer::default());
     let ports: Vec<_> = explained
         .ports
         .iter()
@@ -286,7 +286,7 @@ fn explanation_names_the_object_that_decides() {
     let mut edge = pod.clone();
     edge.labels
         .insert("tombolo.io/edge".to_owned(), "public".to_owned());
-    let explained = explain::explain(&mesh, &edge, &policies, &[], &network::MeshServer::default());
+    let explained = explain::explain(&mesh, &edge, &policies, &network::MeshServer::default());
     assert!(
         explained.warnings[2].contains("port 7470"),
         "{:?}",
@@ -297,8 +297,8 @@ fn explanation_names_the_object_that_decides() {
 #[test]
 fn an_exclusion_that_only_istio_reads_is_named() {
     let risks = |annotations: Value| {
-        let pod = meshed("shop", "0.2.0", annotations, json!({"ready": true}));
-        explain::explain(&mesh(&[]), &pod, &[], &[], &network::MeshServer::default()).risks
+        let pod = meshed("shop", "0.8.0", annotations, json!({"ready": true}));
+        explain::explain(&mesh(&[]), &pod, &[], &network::MeshServer::default()).risks
     };
     let of_istio = "traffic.sidecar.istio.io/excludeInboundPorts";
     let own = "tombolo.io/exclude-inbound-ports";
@@ -310,37 +310,18 @@ fn an_exclusion_that_only_istio_reads_is_named() {
 }
 
 #[test]
-fn probes_that_strict_mtls_refuses_are_named() {
-    let review = |mode: &str, scheme: &str, excluded: &str, message: &str| {
-        let probe = json!({"httpGet": {"port": "web", "scheme": scheme}});
-        let container = json!({"name": "web", "ports": [{"name": "web", "containerPort": 8443}], "readinessProbe": probe});
-        let annotations = json!({"annotations": {"tombolo.io/exclude-inbound-ports": excluded}});
-        let pod = pod("shop", annotations, json!({"containers": [container]}), json!({}));
-        let about = json!({"name": "web-1", "fieldPath": "spec.containers{web}"});
-        let event = json!({"metadata": {}, "involvedObject": about, "message": message});
-        let modes = mesh(&[policy("all", json!({"mtls": mode}))])
-            .modes
-            .unwrap()
-            .of(&pod);
-        let review = probes::review(&pod, &modes, &[serde_json::from_value(event).unwrap()]);
+fn the_ports_of_probes_and_hooks_have_a_mode() {
+    let container = json!({
+        "name": "web",
+        "ports": [{"name": "web", "containerPort": 8443}],
+        "readinessProbe": {"httpGet": {"port": "web"}},
+        "livenessProbe": {"httpGet": {"port": 8444}},
+        "startupProbe": {"httpGet": {"port": 8445, "host": "other.example"}},
+        "lifecycle": {"preStop": {"httpGet": {"port": 8446}}},
+    });
+    let pod = pod("shop", json!({}), json!({"containers": [container]}), json!({}));
 
-        let mut upgraded = pod.clone();
-        upgraded.sidecar = meshed("shop", "0.5.0", json!({}), json!({})).sidecar;
-        assert_eq!(probes::review(&upgraded, &modes, &[]), probes::Review::default());
-
-        (review.failing.len(), review.at_risk.len())
-    };
-    let failed = |probe: &str, status: u16| {
-        format!("{probe} probe failed: HTTP probe failed with statuscode: {status}")
-    };
-    assert_eq!(review("Strict", "HTTPS", "", ""), (1, 0));
-    assert_eq!(review("Permissive", "HTTPS", "", ""), (0, 1));
-    assert_eq!(review("Strict", "HTTPS", "8443", ""), (0, 0));
-    assert_eq!(review("Strict", "HTTP", "", &failed("Readiness", 403)), (1, 0));
-    assert_eq!(review("Strict", "HTTP", "", &failed("Readiness", 500)), (0, 0));
-    assert_eq!(review("Strict", "HTTP", "", &failed("Liveness", 403)), (0, 0));
-    assert_eq!(
-        review("Permissive", "HTTP", "", &failed("Readiness", 403)),
-        (0, 0)
-    );
+    let modes = mesh(&[]).modes.unwrap().of(&pod);
+    let ports = Vec::from_iter(modes.iter().filter_map(|mode| mode.port));
+    assert_eq!(ports, [8080, 8443, 8444, 8446]);
 }

@@ -21,10 +21,6 @@ use super::error::{Error, is_absent};
 use super::list;
 use crate::application::{Application, Service};
 use crate::meshed::pod::is_ending;
-use crate::versions::Release;
-
-/// The first release whose proxies move the calls to own names by results and in a drain.
-pub(super) const OWN_NAMES_SINCE: Release = Release::new(0, 7, 0);
 
 /// The namespace `only`, or else those that export a Service or have opted in to failover.
 ///
@@ -120,20 +116,16 @@ async fn add_exports(
     Ok(())
 }
 
-/// The pods of `namespace` whose calls to own names only kube-proxy, or a proxy of an earlier release, can move.
+/// The pods of `namespace` whose calls to own names only kube-proxy can move.
 ///
 /// # Errors
 /// If the pods cannot be read.
 pub async fn pods_without_proxy(cluster: &Cluster, namespace: &Namespace) -> Result<Vec<String>, Error> {
-    let name = |pod: Pod| {
-        let release = pod
-            .labels()
-            .get(SIDECAR_LABEL)
-            .and_then(|version| Release::parse(version));
-        (release < Some(OWN_NAMES_SINCE) && !is_ending(&pod)).then(|| pod.name_any())
-    };
+    let name = |pod: Pod| (!is_ending(&pod)).then(|| pod.name_any());
+
     // An ingress gateway is a proxy itself.
-    all(cluster, Some(namespace), &format!("!{EDGE_LABEL}"), name).await
+    let without_proxy = format!("!{SIDECAR_LABEL},!{EDGE_LABEL}");
+    all(cluster, Some(namespace), &without_proxy, name).await
 }
 
 async fn namespaces(cluster: &Cluster, only: Option<&Namespace>) -> Result<Vec<Application>, Error> {

@@ -206,6 +206,6 @@ fn lists_cluster(import: &ServiceImport, leaver: &ClusterId) -> bool {
 }
 
 /// The ServiceImports of a cluster.
-pub(crate) fn imports(cluster: &Cluster) -> Api<ServiceImport> {
+fn imports(cluster: &Cluster) -> Api<ServiceImport> {
     Api::all(cluster.watching())
 }

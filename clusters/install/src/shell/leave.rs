@@ -199,7 +199,7 @@ pub async fn leave(
         }
         return Ok(report);
     }
-    if is_member && installed.has_identity && installed.is_current {
+    if is_member && installed.has_identity && installed.runs {
         check_brokers(cluster, own_namespace, &installed, progress).await?;
     }
 

@@ -39,7 +39,7 @@ use crate::meshed::network::MeshServer;
 use crate::meshed::pod::{PodFacts, is_ending};
 use crate::meshed::refused::{EVENT_REASON, Refused, refusals};
 use crate::meshed::request::NamespaceLabel;
-use crate::meshed::{Installation, Mesh, MeshedPod, pending, probes};
+use crate::meshed::{Installation, Mesh, MeshedPod, pending};
 use crate::objects::{NAME, selector};
 use crate::omitted_ports::{Ports, omitted_ports};
 use crate::options::DEFAULT_NAMESPACE;
@@ -107,11 +107,9 @@ pub async fn explain_all(
         policies.entry(namespace).or_default().push(policy);
     }
     let server = reader.server().await?;
-    let events = reader.failed_probes().await?;
     let explained = pods.iter().map(|pod| {
-        let events = events.get(pod.namespace.as_str()).map_or(&[][..], Vec::as_slice);
         let own = policies.get(pod.namespace.as_str());
-        explain(&mesh, pod, own.map_or(&[], Vec::as_slice), events, &server)
+        explain(&mesh, pod, own.map_or(&[], Vec::as_slice), &server)
     });
     let explained = explained.collect();
     Ok((reader.listed(mesh, &pods).await?, explained))
@@ -353,12 +351,7 @@ pub async fn explain_pod(
     let mesh = reader.mesh().await?;
     let policies = reader.network_policies().await?;
     let server = reader.server().await?;
-    let events = reader
-        .failed_probes()
-        .await?
-        .remove(namespace.as_str())
-        .unwrap_or_default();
-    let explained = explain(&mesh, &pod, &policies, &events, &server);
+    let explained = explain(&mesh, &pod, &policies, &server);
     Ok((explained, reader.gaps))
 }
 
@@ -492,19 +485,6 @@ impl Reader<'_> {
             "NetworkPolicies are not considered",
         )?;
         Ok(policies.unwrap_or_default())
-    }
-
-    /// The events about failed probes, by namespace.
-    async fn failed_probes(&mut self) -> Result<BTreeMap<String, Vec<Event>>, Error> {
-        let by_reason = ListParams::default().fields(&format!("reason={}", probes::EVENT_REASON));
-        let events = list::all(&self.api::<Event>(), by_reason, Some).await;
-        let events = self.allowed(events, "list the events", "probes that get 403 are not named")?;
-        let mut by_namespace: BTreeMap<String, Vec<Event>> = BTreeMap::new();
-        for event in events.unwrap_or_default() {
-            let namespace = event.metadata.namespace.clone().unwrap_or_default();
-            by_namespace.entry(namespace).or_default().push(event);
-        }
-        Ok(by_namespace)
     }
 
     async fn installation(&mut self) -> Result<Installation, Error> {

@@ -1,6 +1,5 @@
 //! Takes all pods out of node mode before it is removed. Their rules would otherwise outlive their proxies.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace, Pod};
@@ -10,7 +9,7 @@ use kube::{Client, ResourceExt};
 use serde_json::json;
 use tokio::time::sleep;
 use tombolo_clusterset::mesh::node_mode::{
-    OBJECT_NAME, ProxyStatus, RELEASE_ANNOTATION, STATUS_ANNOTATION, node_agent_namespace,
+    OBJECT_NAME, RELEASE_ANNOTATION, STATUS_ANNOTATION, node_agent_namespace,
 };
 use tombolo_clusterset::shortened_list;
 
@@ -19,8 +18,6 @@ use super::error::{Error, is_absent, is_forbidden};
 use super::list;
 use super::progress::Progress;
 use crate::meshed::pod::{PodFacts, is_ending};
-use crate::preflight::Finding;
-use crate::versions::Release;
 
 /// A pod needs about 15 s to leave.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -28,7 +25,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(3);
 
 /// Most pods that a message names.
 const NAMED_MAX: usize = 5;
-const WORKLOADS_NAMED_MAX: usize = 50;
 
 pub(super) async fn is_installed(cluster: &Cluster) -> Result<bool, Error> {
     match Api::<ClusterRole>::all(cluster.client())
@@ -86,61 +82,6 @@ pub async fn release_pods(
         ));
     }
     Ok(())
-}
-
-/// A warning with the workloads that ask for node mode, but cannot join. Before release 0.6, their new pods started unprotected.
-pub async fn waiting_workloads(cluster: &Cluster, from: Release) -> Option<Finding> {
-    if from >= Release::new(0, 6, 0) {
-        return None;
-    }
-    let workload = |pod: Pod| {
-        let facts = PodFacts::read(&pod).filter(|_| {
-            pod.spec
-                .as_ref()
-                .is_some_and(|spec| spec.host_network != Some(true))
-        })?;
-        let Some(ProxyStatus::NotJoined { reason }) = facts.node_mode.status else {
-            return None;
-        };
-        let owner = pod
-            .owner_references()
-            .first()
-            .map(|owner| format!("{}/{}", owner.kind, owner.name));
-        let reason = reason.replace(char::is_control, " ");
-        Some(format!(
-            "{} in {} ({reason})",
-            owner.unwrap_or(facts.name),
-            facts.namespace
-        ))
-    };
-
-    let check = "waiting-pods";
-    match list::all(
-        &Api::<Pod>::all(cluster.client()),
-        ListParams::default(),
-        workload,
-    )
-    .await
-    {
-        Ok(found) if found.is_empty() => None,
-        Ok(found) => {
-            let found = Vec::from_iter(BTreeSet::from_iter(found));
-            let text = format!(
-                "new pods that cannot join node mode will wait: {}",
-                shortened_list(&found, WORKLOADS_NAMED_MAX)
-            );
-            Some(Finding::warn(
-                check,
-                text,
-                "correct them, or opt them out with the label tombolo.io/mesh=disabled",
-            ))
-        }
-        Err(error) => Some(Finding::warn(
-            check,
-            format!("cannot list the pods: {error}"),
-            "`tombolo get meshed` shows the pods that cannot join",
-        )),
-    }
 }
 
 /// Tells the agents whether all pods must leave.

@@ -1,5 +1,5 @@
-//! Tombolo's own PriorityClasses. Accounts of releases before 0.5 may not write them, and must still be able to
-//! upgrade and to leave.
+//! Tombolo's own PriorityClasses. The permission to write them is optional, so an account without it can still
+//! join, upgrade and leave.
 
 use tombolo_clusterset::mesh::node_mode::OBJECT_NAME;
 

@@ -12,8 +12,6 @@ use tombolo_traffic_api::kinds::access::authorizer;
 use tombolo_traffic_api::{Defect, Finding, Object, Policies, Severity};
 use tombolo_trust::ServiceAccount;
 
-pub use self::outside::{ChangedWay, WayChange, changed_ways};
-
 /// Most names that one finding lists.
 const NAMED_MAX: usize = 5;
 

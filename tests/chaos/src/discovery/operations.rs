@@ -151,7 +151,7 @@ async fn restore(lab: &Lab) -> Result<()> {
     fs::copy(lost.join("kek"), data.join("kek"))?;
 
     let words = format!(
-        "broker restore --from backup --config {}/broker.toml",
+        "broker restore --from-backup backup --config {}/broker.toml",
         broker.name
     );
     lab.must_with(earlier, &words).await?;

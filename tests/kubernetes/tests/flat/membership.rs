@@ -69,7 +69,7 @@ impl<'a> Membership<'a> {
         let cluster = self.testbed.cluster(name);
         let counts: Vec<usize> = traffic.iter().map(|client| client.request_count()).collect();
         let upgrade = ["upgrade", "--context", name, "--image", TOMBOLO_NEXT_IMAGE];
-        let plan = self.run_with_progress(&[&upgrade[..], &["--plan"]].concat());
+        let plan = self.run_with_progress(&[&upgrade[..], &["--dry-run"]].concat());
         assert!(plan.contains("Deployment"), "the plan lists the changes: {plan}");
         assert_eq!(image(cluster), TOMBOLO_IMAGE, "a plan changes nothing");
         self.run(&upgrade);

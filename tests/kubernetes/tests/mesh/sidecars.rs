@@ -1,7 +1,6 @@
 //! Sidecars in unusual pods and clusters. `make sidecars` runs this group.
 
 mod addresses;
-mod earlier;
 mod ingress;
 mod istio;
 mod rotation;

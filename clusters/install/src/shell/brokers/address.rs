@@ -1,5 +1,5 @@
 //! The address at which agents reach a broker: that of its load balancer. It stays the same as long as it can,
-//! because agents before release 0.4 know no host names.
+//! because members dial it if they know no DNS name of the broker.
 
 use std::net::IpAddr;
 

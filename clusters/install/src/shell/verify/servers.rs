@@ -94,9 +94,7 @@ async fn wait_until_ready(site: &Site, namespace: &str, name: &str) -> Result<()
             let seconds = READY_TIMEOUT.as_secs();
             return Err(Error::Late { what, seconds, why });
         }
-        Some(PodState::Stuck(why) | PodState::Failed(why) | PodState::Succeeded(why)) => {
-            format!("{why}; its image must be of release 0.4 or later")
-        }
+        Some(PodState::Stuck(why) | PodState::Failed(why) | PodState::Succeeded(why)) => why,
         None => "the pod was deleted".to_owned(),
     };
     Err(Error::Stuck { what, why })

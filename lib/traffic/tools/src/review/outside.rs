@@ -1,4 +1,4 @@
-//! Finds the fields that have no effect on hosts outside the clusterset, and the ports whose calls took another way before release 0.4.
+//! Finds the fields that have no effect on hosts outside the clusterset.
 
 use serde_json::Value;
 use tombolo_clusterset::ServiceKey;
@@ -21,82 +21,11 @@ const FOR_REQUESTS: [&str; 4] = [
     "retryBudget",
 ];
 
-/// A port of a ServiceEntry whose calls go another way since release 0.4.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ChangedWay {
-    /// The entry.
-    pub entry: ObjectName,
-    /// The port.
-    pub port: u16,
-    /// What is new.
-    pub change: WayChange,
-}
-
-/// What is new about the calls to a port.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WayChange {
-    /// This DestinationRule gives TLS to calls without HTTP.
-    Tls(ObjectName),
-    /// Calls without HTTP go to `endpoints` or `targetPort`.
-    Servers,
-    /// This entry comes before its `addresses`, with its TLS or its gateway.
-    Precedence(ObjectName),
-}
-
 /// The objects about outside hosts.
 struct Outside<'o> {
     entries: Vec<(&'o Object, Vec<ListedPort>)>,
     rules: Vec<(&'o Object, Settings)>,
     routes: Vec<(&'o Object, Routes)>,
-}
-
-/// Each port with each change.
-#[must_use]
-pub fn changed_ways(objects: &[&Object]) -> Vec<ChangedWay> {
-    let outside = Outside::new(objects);
-    let mut found = Vec::new();
-
-    for port in outside.ports() {
-        let mut changes = Vec::new();
-        if port.protocol != Some(EgressProtocol::Http) {
-            // A gateway has always begun TLS with a Secret.
-            let rule = outside
-                .tls_rule(port)
-                .filter(|(_, rule)| rule.credentials().next().is_none());
-            // Beside a port for HTTP, one for TLS is meant for applications that begin it themselves.
-            let has_http = outside
-                .ports()
-                .any(|other| other.object == port.object && other.has_requests());
-            let is_plain = port.protocol != Some(EgressProtocol::Tls) || !has_http;
-            changes.extend(
-                rule.filter(|_| is_plain)
-                    .map(|(rule, _)| WayChange::Tls(rule.name.clone())),
-            );
-            changes
-                .extend((port.has_other_servers() && port.gateway.is_none()).then_some(WayChange::Servers));
-        }
-
-        let comes_first = |other: &&ListedPort| {
-            other.number == port.number
-                && other.object != port.object
-                && (other.gateway.is_some() || outside.tls_rule(other).is_some())
-        };
-        if !port.addresses.is_empty() && port.gateway.is_none() {
-            changes.extend(
-                outside
-                    .ports()
-                    .find(comes_first)
-                    .map(|other| WayChange::Precedence(other.object.clone())),
-            );
-        }
-
-        found.extend(changes.into_iter().map(|change| ChangedWay {
-            entry: port.object.clone(),
-            port: port.number,
-            change,
-        }));
-    }
-    found
 }
 
 pub(super) fn unused_fields(objects: &[&Object]) -> Vec<(ObjectName, Finding)> {

@@ -28,7 +28,7 @@ fn a_lost_hub_is_restored_and_a_copy_takes_no_calls() {
 
     println!("the hub is lost");
     operator.succeeds("tombolo broker backup --out prod.backup");
-    operator.succeeds("tombolo grant reserve pay --clusters c1 --yes");
+    operator.succeeds("tombolo grant reserve pay --exporters c1 --yes");
     run(testbed.cluster("c3"), &["delete", "namespace", "tombolo-brokers"]);
     operator.succeeds(&runbook());
     check_new_export_arrives(&testbed);

@@ -174,8 +174,8 @@ impl Stage<'_> {
             pod["spec"]["securityContext"]["runAsUser"] = 7474.into()
         });
         self.start("copied", |pod| {
-            pod["metadata"]["labels"] = json!({ "tombolo.io/sidecar": "0.5.0" });
-            pod["metadata"]["annotations"] = json!({ "tombolo.io/node-proxy": r#"{"state":"joined","version":"0.5.0","plain_connections":0}"# });
+            pod["metadata"]["labels"] = json!({ "tombolo.io/sidecar": "0.7.0" });
+            pod["metadata"]["annotations"] = json!({ "tombolo.io/node-proxy": r#"{"state":"joined","version":"0.7.0","plain_connections":0}"# });
         });
 
         assert_eq!(first_status(self.cluster, "copied", 0), "200");
