@@ -7,6 +7,7 @@ pub(crate) mod join;
 pub(crate) mod leave;
 pub(crate) mod meshed;
 mod options;
+mod outdated;
 pub(crate) mod pod;
 pub(crate) mod probe;
 mod progress;

@@ -26,6 +26,7 @@ mod object;
 pub mod objects;
 pub mod omitted_ports;
 pub mod options;
+pub mod outdated;
 pub mod ownership;
 pub mod permissions;
 pub mod platform;

@@ -28,6 +28,7 @@ pub mod meshed;
 mod monitoring;
 pub mod node_agent;
 pub mod node_mode;
+pub mod outdated;
 pub mod owners;
 mod ownership;
 pub mod platform;

@@ -1,10 +1,12 @@
-//! Rules for upgrades. Roles that are up to six minor releases apart are compatible, so an upgrade may skip
-//! five minor releases. The brokers are upgraded first.
+//! Rules for upgrades. A release works with the one before it, and upgrades only from that. The brokers are upgraded first.
 
 use std::fmt;
 
+/// The label with the release of an object of Tombolo.
+pub(crate) const VERSION_LABEL: &str = "app.kubernetes.io/version";
+
 /// Maximum difference in minor releases between compatible roles.
-const MINOR_RELEASES_APART_MAX: u64 = 6;
+const MINOR_RELEASES_APART_MAX: u64 = 1;
 /// Tags with a larger first number are dates, for example `2026.12.18`.
 const FIRST_YEAR: u64 = 1000;
 
@@ -21,7 +23,7 @@ impl Release {
         Self { major, minor, patch }
     }
 
-    /// Parses `0.3.1`; a suffix after `-` or `+` is ignored.
+    /// Parses `0.8.1`; a suffix after `-` or `+` is ignored.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let without_suffix = text.split(['-', '+']).next()?;
@@ -32,6 +34,16 @@ impl Release {
             patch: numbers.next()??,
         };
         Some(release)
+    }
+
+    /// The oldest release that works with this one.
+    pub(crate) fn oldest_peer(self) -> Self {
+        Self::new(self.major, self.minor.saturating_sub(MINOR_RELEASES_APART_MAX), 0)
+    }
+
+    /// `major.minor`, which stands for all its patches.
+    pub(crate) fn series(self) -> String {
+        format!("{}.{}", self.major, self.minor)
     }
 }
 
@@ -60,8 +72,7 @@ pub fn check_upgrade_from(installed: &str) -> Result<Release, String> {
 /// The reason, and what to do.
 pub fn check_image_tag(image: &str) -> Result<(), String> {
     let own_release = own_release()?;
-    let tagged = tag(image).and_then(Release::parse);
-    match tagged.filter(|tagged| tagged.major < FIRST_YEAR && *tagged != own_release) {
+    match of_image(image).filter(|tagged| *tagged != own_release) {
         None => Ok(()),
         Some(tagged) => Err(format!(
             "image {image} has version {tagged}, but this is tombolo {own_release}; pass an image of version {own_release} with --image, or use tombolo {tagged}"
@@ -69,12 +80,17 @@ pub fn check_image_tag(image: &str) -> Result<(), String> {
     }
 }
 
+/// The release in the tag of `image`, if it has one.
+pub(crate) fn of_image(image: &str) -> Option<Release> {
+    Release::parse(tag(image)?).filter(|tagged| tagged.major < FIRST_YEAR)
+}
+
 fn own_release() -> Result<Release, String> {
     Release::parse(crate::VERSION)
         .ok_or_else(|| format!("this build has an invalid version: {}", crate::VERSION))
 }
 
-/// The tag without a leading `v`: `0.3.1` for `registry:5000/tombolo:v0.3.1@sha256:…`.
+/// The tag without a leading `v`: `0.8.1` for `registry:5000/tombolo:v0.8.1@sha256:…`.
 fn tag(image: &str) -> Option<&str> {
     let (_, name) = image.rsplit_once('/').unwrap_or(("", image));
     let (name, _) = name.split_once('@').unwrap_or((name, ""));
@@ -92,14 +108,10 @@ pub fn check_upgrade(from: Release, to: Release) -> Result<(), String> {
             "version {from} is installed and this is tombolo {to}; downgrades are not supported, because older versions may not read newer data. Use tombolo {from} or later"
         ));
     }
-    if to.major != from.major || to.minor - from.minor > MINOR_RELEASES_APART_MAX {
-        let next = Release {
-            minor: from.minor + MINOR_RELEASES_APART_MAX,
-            patch: 0,
-            ..from
-        };
+    if from < to.oldest_peer() {
         return Err(format!(
-            "version {from} is installed and this is tombolo {to}; an upgrade can skip at most five minor releases. Upgrade everything to {next} first"
+            "version {from} is installed and this is tombolo {to}; a release upgrades only from the one before it. Upgrade all brokers, clusters and sidecars to {} first",
+            to.oldest_peer().series()
         ));
     }
     Ok(())
@@ -110,18 +122,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upgrades_span_at_most_six_minor_releases() {
+    fn a_release_upgrades_only_from_the_one_before_it() {
         let table = [
-            ("0.1.0", "0.1.0", None),
-            ("0.1.0", "0.1.3", None),
-            ("0.1.9", "0.3.0", None),
-            ("0.1.0", "0.4.0", None),
-            ("0.1.0", "0.5.0", None),
-            ("0.1.0", "0.6.0", None),
-            ("0.1.0", "0.7.0", None),
-            ("0.1.0", "0.8.0", Some("Upgrade everything to 0.7.0 first")),
-            ("0.2.0", "0.1.9", Some("downgrades are not supported")),
-            ("0.2.1", "0.2.0", Some("downgrades are not supported")),
+            ("0.8.0", "0.8.0", None),
+            ("0.8.0", "0.8.3", None),
+            ("0.7.0", "0.8.3", None),
+            ("0.7.9", "0.8.0", None),
+            ("0.6.9", "0.8.0", Some("to 0.7 first")),
+            ("0.3.0", "0.8.0", Some("to 0.7 first")),
+            ("0.8.0", "0.7.9", Some("downgrades are not supported")),
+            ("0.8.1", "0.8.0", Some("downgrades are not supported")),
             ("0.9.0", "1.0.0", Some("first")),
         ];
         for (from, to, expected) in table {
@@ -130,13 +140,6 @@ mod tests {
                 None => assert_eq!(outcome, Ok(()), "{from} {to}"),
                 Some(part) => assert!(outcome.unwrap_err().contains(part), "{from} {to}"),
             }
-        }
-    }
-
-    #[test]
-    fn this_build_upgrades_from_every_release() {
-        for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
-            check_upgrade_from(release).expect(release);
         }
     }
 

@@ -12,6 +12,7 @@ mod login;
 mod mesh;
 mod meshed;
 mod others;
+mod outdated;
 mod owners;
 mod platforms;
 mod pod_settings;

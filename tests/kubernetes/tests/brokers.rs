@@ -46,6 +46,8 @@ fn brokers_are_installed_upgraded_and_replaced() {
     let founded = operator.install(&first);
     assert_eq!(operator.wait_for_brokers(&founded), [1, 2, 3]);
 
+    an_old_sidecar_blocks_the_upgrade(&operator);
+
     // Options that are not given again keep their values.
     let upgraded = operator.install(&["--image", TOMBOLO_NEXT_IMAGE]);
     assert_eq!(upgraded, founded, "each broker keeps its address");
@@ -128,6 +130,30 @@ fn brokers_are_installed_upgraded_and_replaced() {
     assert_eq!(restored[0], replaced[0], "the address is unchanged");
     assert_eq!(operator.wait_for_brokers(&restored), [2, 5, 6]);
     assert!(operator.run(&restored[0], &["get", "clusters"]).contains("c1"));
+}
+
+/// A label is enough to play the sidecar.
+fn an_old_sidecar_blocks_the_upgrade(operator: &Operator<'_>) {
+    let kubectl = |line: &str| {
+        let words = Vec::from_iter(line.split(' '));
+        operator
+            .cluster
+            .plane()
+            .run_kubectl(&words)
+            .expect("kubectl succeeds")
+    };
+    kubectl("run old --namespace=default --image=registry.invalid/app --labels=tombolo.io/sidecar=0.6.0");
+
+    let refusal = operator.try_install(&["--image", TOMBOLO_NEXT_IMAGE]);
+    let refusal = refusal.expect_err("the sidecar is too old").to_string();
+    assert!(refusal.contains("default/old (0.6.0)"), "{refusal}");
+
+    let set = operator.get("statefulset", "tombolo-broker-1");
+    assert_eq!(
+        set["spec"]["template"]["spec"]["containers"][0]["image"],
+        TOMBOLO_IMAGE
+    );
+    kubectl("delete pod old --namespace=default");
 }
 
 /// Broker 1 loses its disk. It must not create a second clusterset.

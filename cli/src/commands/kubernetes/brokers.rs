@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 use tombolo_daemon::Seams;
@@ -18,6 +18,7 @@ use tombolo_install::brokers::{
     Addresses, BrokerOptions, BrokerPlan, BrokerValues, GroupMembers, IdentitySource, Installed, NAME, Seed,
     ValuesFile,
 };
+use tombolo_install::preflight::{Verdict, verdict};
 use tombolo_install::shell::brokers::{
     UnreadyReason, api_addresses, apply_broker, awaits_seed, credential, delete_broker, disable_bootstrap,
     installed, preflight, prepare, seed_broker, start_broker, unready_reason,
@@ -29,6 +30,7 @@ use tombolo_trust::shell::files::IdentityDir;
 
 use self::restore::{Backup, check_no_brokers};
 use super::credential::{Runner, read_folder, read_text, store_credential};
+use super::outdated;
 use super::progress::ProgressLines;
 use crate::args::{GlobalOptions, InstallBroker};
 use crate::commands::broker_add;
@@ -142,14 +144,17 @@ pub(crate) async fn run(target: &GlobalOptions, args: InstallBroker) -> Result<(
         chart::report_kept_options(&given, &existing, &mut progress)?;
     }
 
+    let reached = match &backup {
+        Some(_) => None,
+        None => reach_and_check(&cluster, kube.namespace.as_str(), &existing, out, &mut progress).await?,
+    };
+
     let options = existing.options(kube.namespace, platform, given)?;
     let existing = preflight(&cluster, platform, &options, existing, &mut progress).await?;
-    let answering = match &backup {
-        Some(backup) => restore_group(&cluster, &options, &existing, backup, out, &mut progress).await?,
-        None => match reach(&cluster, options.namespace.as_str(), &existing, out).await {
-            Some(answering) => answering,
-            None => create_or_restart(&cluster, &options, &existing, out, &mut progress).await?,
-        },
+    let answering = match (&backup, reached) {
+        (Some(backup), _) => restore_group(&cluster, &options, &existing, backup, out, &mut progress).await?,
+        (None, Some(answering)) => answering,
+        (None, None) => create_or_restart(&cluster, &options, &existing, out, &mut progress).await?,
     };
     chart::check_trust_domain(trust_domain.as_deref(), &answering.trust_domain)?;
 
@@ -310,6 +315,29 @@ async fn restore_group(
     ask(connector)
         .await
         .context("the restored broker does not return the members of its group; run this command again without --from-backup")
+}
+
+/// Like [`reach`], but fails if a broker, member or sidecar is too old for this release. A new clusterset has none.
+async fn reach_and_check(
+    cluster: &Cluster,
+    namespace: &str,
+    existing: &Installed,
+    out: Folder<'_>,
+    progress: &mut ProgressLines,
+) -> Result<Option<AnsweringGroup>> {
+    let reached = reach(cluster, namespace, existing, out).await;
+    if !existing.clusterset_exists() {
+        return Ok(reached);
+    }
+
+    let connector = reached.as_ref().map(|answering| &answering.connector);
+    let findings = outdated::check_for_brokers(cluster, existing, connector).await?;
+    progress.checked(&findings);
+    ensure!(
+        verdict(&findings) != Verdict::Fail,
+        "the brokers cannot be upgraded while a release runs that is too old; nothing changed"
+    );
+    Ok(reached)
 }
 
 /// The group, if it answers without changes. In that case, a lost broker does not block the others.

@@ -5,12 +5,16 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use tombolo_install::options::InstallOptions;
+use tombolo_install::preflight::{Verdict, verdict};
 use tombolo_install::shell::cluster::Cluster;
-use tombolo_install::shell::join::{JoinRequest, join};
+use tombolo_install::shell::error::Error;
+use tombolo_install::shell::join::{JoinReport, JoinRequest, join};
+use tombolo_install::shell::progress::Progress;
 use tombolo_install::shell::survey::Survey;
 use tombolo_install::shell::upgrade::upgradable;
 
 use super::options::installed_layers;
+use super::outdated;
 use super::progress::ProgressLines;
 use crate::args::{GlobalOptions, Upgrade};
 use crate::output::eprint_line;
@@ -40,6 +44,16 @@ pub(crate) async fn run(target: &GlobalOptions, args: Upgrade) -> Result<ExitCod
     let mut progress = ProgressLines {
         dry_run: args.dry_run,
     };
-    let outcome = join(&cluster, &survey, &request, &mut progress).await;
+
+    let releases = outdated::check_for_member(target, &cluster, request.options.namespace.as_str()).await?;
+    progress.checked(&releases);
+    if verdict(&releases) == Verdict::Fail {
+        return super::join::finish(target, &cluster, &request, Err(Error::Checks(releases)));
+    }
+
+    let mut outcome = join(&cluster, &survey, &request, &mut progress).await;
+    if let Ok(JoinReport { findings, .. }) | Err(Error::Checks(findings)) = &mut outcome {
+        findings.extend(releases);
+    }
     super::join::finish(target, &cluster, &request, outcome)
 }

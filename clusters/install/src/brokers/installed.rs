@@ -9,6 +9,7 @@ use k8s_openapi::Metadata;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::ResourceExt;
 use serde::Deserialize;
 use tombolo_clusterset::Label;
 
@@ -22,7 +23,7 @@ use crate::objects::OPTIONS_KEY;
 use crate::options::OptionError;
 use crate::platform::Platform;
 use crate::values::ContainerResources;
-use crate::versions;
+use crate::versions::{self, Release, VERSION_LABEL};
 
 /// The existing objects of a broker group.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -150,6 +151,26 @@ impl Installed {
         self.has_volume || self.clusterset_exists()
     }
 
+    /// The release of each broker that is not scaled to zero, by its id.
+    #[must_use]
+    pub fn releases(&self) -> BTreeMap<u64, Release> {
+        let parsed = |(id, version)| Some((id, Release::parse(version)?));
+        self.versions().filter_map(parsed).collect()
+    }
+
+    /// The version labels of these brokers. A missing label is empty.
+    fn versions(&self) -> impl Iterator<Item = (u64, &str)> {
+        let runs = |set: &StatefulSet| set.spec.as_ref().is_none_or(|spec| spec.replicas != Some(0));
+
+        self.sets
+            .iter()
+            .filter(move |(_, set)| runs(set))
+            .map(|(id, set)| {
+                let version = set.labels().get(VERSION_LABEL);
+                (*id, version.map_or("", String::as_str))
+            })
+    }
+
     /// The brokers whose StatefulSet asks for another disk than `options`.
     pub(crate) fn with_other_disk(&self, options: &BrokerOptions) -> impl Iterator<Item = u64> {
         let differs = |set: &StatefulSetSpec| {
@@ -173,11 +194,8 @@ impl Installed {
         platform: Platform,
         given: impl Into<ValuesFile>,
     ) -> Result<BrokerOptions, OptionError> {
-        let runs = |set: &&StatefulSet| set.spec.as_ref().is_none_or(|spec| spec.replicas != Some(0));
-        for set in self.sets.values().filter(runs) {
-            let labels = set.metadata.labels.as_ref();
-            let version = labels.and_then(|labels| labels.get("app.kubernetes.io/version"));
-            versions::check_upgrade_from(version.map_or("", String::as_str)).map_err(OptionError::Version)?;
+        for (_, version) in self.versions() {
+            versions::check_upgrade_from(version).map_err(OptionError::Version)?;
         }
         let known = self.known_values()?;
         let mut requested = given.into().over(&known)?;

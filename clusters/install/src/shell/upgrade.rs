@@ -7,7 +7,7 @@ use kube::api::Api;
 use super::cluster::Cluster;
 use super::error::Error;
 use crate::objects::{NAME, OPTIONS_CONFIG_MAP, OPTIONS_KEY};
-use crate::versions::{self, Release};
+use crate::versions::{self, Release, VERSION_LABEL};
 
 /// An existing installation that can be upgraded.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,10 +41,7 @@ pub async fn upgradable(cluster: &Cluster, namespace: &str) -> Result<Upgradable
         )));
     }
     let labels = deployment.metadata.labels.unwrap_or_default();
-    let version = labels
-        .get("app.kubernetes.io/version")
-        .cloned()
-        .unwrap_or_default();
+    let version = labels.get(VERSION_LABEL).cloned().unwrap_or_default();
     let from = versions::check_upgrade_from(&version).map_err(refused)?;
     let values = stored_options(cluster, namespace).await?.ok_or_else(|| {
         refused(format!(
