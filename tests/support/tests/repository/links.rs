@@ -50,6 +50,7 @@ fn every_link_has_a_target() {
         [
             "README.md",
             "ARCHITECTURE.md",
+            "CHANGELOG.md",
             "CONTRIBUTING.md",
             "tests/chaos/README.md",
             "tests/security.md",
