@@ -12,38 +12,34 @@ ZIG := $(CACHE)/zig
 # Raise the number when the versions change.
 DATABASES := $(CACHE)/databases-1
 DATABASE_PACKAGES := postgresql=18 mongodb=8 etcd=3.4 python=3.14 psycopg=3 pymongo=4
-ISTIO_SEEDS ?= $(addprefix $(shell date +%F)-,0 1 2 3 4 5 6 7 8 9)
-# The release that new clusters must work with.
-EARLIER := $(CACHE)/earlier-38f2513/tombolo
-# The first commit with sidecars in pods.
-EARLIER_SIDECARS := $(CACHE)/earlier-564efce/tombolo
-# The first release with the mesh.
-EARLIER_MESH := $(CACHE)/earlier-51573a5/tombolo
-# The last release whose flows have no credit.
-EARLIER_TUNNELS := $(CACHE)/earlier-f6a05472/tombolo
-# The last release whose stand-in Services belong to addresses, and not to pods.
-EARLIER_STAND_INS := $(CACHE)/earlier-0db1b19a/tombolo
-# The last release whose gateways read no requests.
-EARLIER_BYTES := $(CACHE)/earlier-ac700b3a/tombolo
-# The release before this version.
-PREVIOUS := $(CACHE)/earlier-6a2995ec/tombolo
-RELEASES := $(EARLIER) $(EARLIER_MESH) $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(EARLIER_BYTES) $(PREVIOUS)
+# The previous release, 0.7.
+PREVIOUS := $(CACHE)/earlier-2127aaa3/tombolo
 FUZZ_SECONDS ?= 3
-NETWORK_SEED_PARTS := $(addprefix network-seeds-,0 20 40 60 80)
+
+# Generated tests take new seeds each day. DAY=2027-01-09 repeats those of that day.
+DAY ?= $(shell date +%F)
+# $(1) seeds of the day, such as 2027010900.
+seeds_of_day = $(shell seq --format '$(subst -,,$(DAY))%02g' 0 $$(($(1) - 1)))
+# The seeds that have found a fault stay.
+FAILED_NETWORK_SEEDS := 1 11 21 37 51
+NETWORK_SEEDS ?= $(FAILED_NETWORK_SEEDS) $(call seeds_of_day,15)
+DISCOVERY_SEEDS ?= $(call seeds_of_day,50)
+VERDICTS_SEEDS ?= $(call seeds_of_day,100)
+ISTIO_SEEDS ?= $(addprefix $(DAY)-,0 1 2 3 4 5 6 7 8 9)
 
 # What CI has no time for. Each part takes at most 20 minutes and runs on its own. CONTRIBUTING.md says what each group guards.
 GROUPS := dependencies search failover standby links control-plane mesh node-mode ingress installation releases
 GROUP.dependencies := licences vet-large macos bench-smoke
 GROUP.search := sweep properties search
-GROUP.failover := timing scheduled-drills stories verdicts-seeds-0 verdicts-seeds-100 goodput-seeds real-verdicts kept-connections drains existing-application spot-nodes shared-network
+GROUP.failover := timing scheduled-drills stories verdicts-seeds goodput-seeds real-verdicts kept-connections drains existing-application spot-nodes shared-network
 GROUP.standby := standby-drain standby-gitops standby-loss standby-price databases
-GROUP.links := $(NETWORK_SEED_PARTS) crowd capacity liveness soak gateways old-kernel
-GROUP.control-plane := discovery-seeds-0 discovery-seeds-50 authorities kubernetes conformance flat scale cilium outage recovery production
-GROUP.mesh := transparency protocol-suites egress-seeds istio mesh-conformance sidecars applications access egress flagger integrations
-GROUP.node-mode := node-agent node-mode $(addprefix node-mode-,failures clusters servers conformance installation)
+GROUP.links := network-seeds crowd capacity liveness soak gateways old-kernel
+GROUP.control-plane := discovery-seeds authorities kubernetes conformance-apart flat scale cilium outage recovery production
+GROUP.mesh := transparency protocol-suites egress-seeds istio mesh-suite-of-day sidecars applications access egress flagger integrations
+GROUP.node-mode := node-agent node-mode $(addprefix node-mode-,failures clusters servers installation)
 GROUP.ingress := edge edge-conformance edge-scale
 GROUP.installation := installer gitops broker-chart platforms policies balancers own-dns rollouts walkthrough dist-test
-GROUP.releases := earlier earlier-callers earlier-brokers upgrades
+GROUP.releases := earlier upgrades
 
 # The parts that have passed with this commit and its uncommitted changes.
 PASSED = $(TARGET)/nightly/$(shell { git rev-parse HEAD; git diff HEAD; git ls-files --others --exclude-standard | git hash-object --stdin-paths; } | sha256sum | cut -c1-16)
@@ -85,11 +81,14 @@ dist-test: programs dist ## These files work in an empty folder, with Helm and s
 walkthrough-kind: ## The same in Kind, with the image of the Dockerfile; needs Docker, kind and kubectl
 	timeout 150m tests/kubernetes/walkthrough kind
 
+# The modules of the end-to-end tests that have time limits, as filters: `drains::`.
+TIMED_E2E = $(shell git grep --files-with-matches time_limit tests/e2e/tests | cut -d/ -f4 | sed 's/\.rs$$//; s/$$/::/' | sort --unique)
+
 .PHONY: timing
-timing: build release ## The tests that assert real times, and the end-to-end tests with their time limits; needs an idle machine and root
+timing: build release ## The tests that assert real times, and the end-to-end tests that have time limits; needs an idle machine and root
 	$(OWN_TESTS)
-	TOMBOLO_TIMING=1 $(RELEASED) cargo test --workspace --locked --test e2e -- --test-threads=1
-	TOMBOLO_TIMING=1 $(RELEASED) $(MAKE) e2e
+	TOMBOLO_TIMING=1 $(RELEASED) cargo test --workspace --locked --test e2e -- --test-threads=1 $(TIMED_E2E)
+	TOMBOLO_TIMING=1 $(RELEASED) $(MAKE) e2e ONLY='$(TIMED_E2E)'
 
 .PHONY: sim
 sim: ## The simulation alone; SEEDS=50
@@ -99,9 +98,13 @@ sim: ## The simulation alone; SEEDS=50
 sweep: ## 5,000 seeds of the simulation
 	$(MAKE) sim SEEDS=5000 SIM_PROFILE=checked
 
+# The names of the tests in the files that use proptest.
+PROPERTY_TESTS = $(shell git grep --files-with-matches proptest -- '*.rs' | xargs grep --no-filename --after-context=3 '\[test\]' | \
+    grep --only-matching --perl-regexp '^ *fn \K\w+')
+
 .PHONY: properties
 properties: ## The property tests with 256 cases each, and the laws of access rules with 2,000
-	PROPTEST_CASES=256 cargo test --workspace --locked --tests
+	@PROPTEST_CASES=256 cargo test --workspace --locked --tests -- $(PROPERTY_TESTS)
 	PROPTEST_CASES=2000 cargo test --workspace --locked --test meaning laws::
 
 .PHONY: transparency
@@ -123,22 +126,20 @@ egress-seeds: build ## 200 generated sets of ServiceEntries, rules and clients, 
 stories: build release ## All stories of failure but the soak
 	$(RELEASED) $(CHAOS)
 
-.PHONY: network-seeds $(NETWORK_SEED_PARTS)
-network-seeds: $(NETWORK_SEED_PARTS) ## 100 generated links, beside plain TCP
-$(NETWORK_SEED_PARTS): network-seeds-%: build release
-	seq $* $$(($* + 19)) | $(RELEASED) xargs -P 4 -n 1 $(NETWORK_TEST)
+# Make prints these commands, and so their seeds.
+.PHONY: network-seeds
+network-seeds: build release ## 20 generated links, beside plain TCP; NETWORK_SEEDS="…" for others
+	echo $(NETWORK_SEEDS) | $(RELEASED) xargs -P 4 -n 1 $(NETWORK_TEST)
 
-.PHONY: discovery-seeds discovery-seeds-0 discovery-seeds-50
-discovery-seeds: discovery-seeds-0 discovery-seeds-50 ## Brokers and agents on 100 generated links, a rolling restart, and a new broker for a full clusterset
-discovery-seeds-0 discovery-seeds-50: discovery-seeds-%: build release
-	seq $* $$(($* + 49)) | $(RELEASED) xargs -P 2 -n 25 $(DISCOVERY_TEST)
-	$(if $(filter 0,$*),$(RELEASED) $(DISCOVERY_TEST) restart new-broker)
+.PHONY: discovery-seeds
+discovery-seeds: build release ## Brokers and agents on 50 generated links, a rolling restart, and a new broker for a full clusterset
+	echo $(DISCOVERY_SEEDS) | $(RELEASED) xargs -P 2 -n 25 $(DISCOVERY_TEST)
+	$(RELEASED) $(DISCOVERY_TEST) restart new-broker
 
-.PHONY: verdicts-seeds verdicts-seeds-0 verdicts-seeds-100
-verdicts-seeds: verdicts-seeds-0 verdicts-seeds-100 ## 200 generated drains and drills beside real counts, and 50 drains with background errors
-verdicts-seeds-0 verdicts-seeds-100: verdicts-seeds-%: build release
-	seq $* $$(($* + 99)) | $(RELEASED) xargs -P 2 -n 50 $(VERDICTS_TEST)
-	$(if $(filter 0,$*),$(RELEASED) $(VERDICTS_TEST) healthy)
+.PHONY: verdicts-seeds
+verdicts-seeds: build release ## 100 generated drains and drills beside real counts, and 50 drains with background errors
+	echo $(VERDICTS_SEEDS) | $(RELEASED) xargs -P 2 -n 50 $(VERDICTS_TEST)
+	$(RELEASED) $(VERDICTS_TEST) healthy
 
 .PHONY: goodput-seeds
 goodput-seeds: build release ## Failover keeps its limits in 2,772 simulated seeds, and 40 real ones agree with the simulation
@@ -276,17 +277,30 @@ flat: programs ## Real clusters of one network under traffic: outages of agents,
 conformance: programs release ## The MCS API's own suite alone, in clusters of any kind; FAMILIES=single|dual PROXY_MODE=iptables|nftables NETWORK=flat|gateway; needs root
 	$(RELEASED) $(TARGET)/debug/conformance
 
+# `make clusters` runs the suite on a flat network.
+.PHONY: conformance-apart
+conformance-apart: ## The same suite in clusters that reach each other only through gateways
+	NETWORK=gateway $(MAKE) conformance
+
+.PHONY: mesh-suite-of-day
+mesh-suite-of-day: ## Gateway API's suite for service meshes: over IPv4, over IPv6 or in node mode, by the day
+	case $$(( $$(date --utc --date=$(DAY) +%s) / 86400 % 3 )) in \
+	    0) $(MAKE) mesh-conformance ONLY=over_ipv4;; \
+	    1) $(MAKE) mesh-conformance ONLY=over_ipv6;; \
+	    2) $(MAKE) node-mode-conformance;; \
+	esac
+
 .PHONY: egress
 egress: programs ## An egress gateway in a real cluster: source address, client certificate, its rollout under traffic; needs root
 	$(OWN_TESTS)
 
 .PHONY: sidecars
-sidecars: programs release $(EARLIER_SIDECARS) ## Sidecars with agents of an earlier version, behind an ingress controller, after a reboot, and the time that they add to a start; needs root
-	TOMBOLO_EARLIER_BIN=$(EARLIER_SIDECARS) $(RELEASED) $(OWN_TESTS)
+sidecars: programs release ## Sidecars behind an ingress controller, after a reboot, and the time that they add to a start; needs root
+	$(RELEASED) $(OWN_TESTS)
 
 .PHONY: databases
-databases: programs release $(EARLIER_STAND_INS) $(DATABASES)/bin/mongod ## PostgreSQL, MongoDB and etcd over two real clusters: an upgrade, a restart, a dead primary; needs root and micromamba
-	DATABASES=$(DATABASES) TOMBOLO_EARLIER_BIN=$(EARLIER_STAND_INS) $(RELEASED) $(OWN_TESTS)
+databases: programs release $(PREVIOUS) $(DATABASES)/bin/mongod ## PostgreSQL, MongoDB and etcd over two real clusters: an upgrade, a restart, a dead primary; needs root and micromamba
+	DATABASES=$(DATABASES) TOMBOLO_EARLIER_BIN=$(PREVIOUS) $(RELEASED) $(OWN_TESTS)
 
 $(DATABASES)/bin/mongod:
 	micromamba create --yes --quiet --prefix $(DATABASES) --channel conda-forge $(DATABASE_PACKAGES)
@@ -309,10 +323,8 @@ cilium: control-planes ## Cilium's own service logic keeps a gateway that stops,
 	$(OWN_TESTS)
 
 .PHONY: upgrades
-upgrades: programs release $(EARLIER_MESH) $(EARLIER_STAND_INS) $(EARLIER_BYTES) $(PREVIOUS) ## Upgrades of real clusters under traffic; needs root
-	for earlier in $(EARLIER_MESH) $(EARLIER_STAND_INS) $(EARLIER_BYTES) $(PREVIOUS); do \
-	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) $(OWN_TESTS); \
-	done
+upgrades: programs release $(PREVIOUS) ## The broker, members and sidecars of the previous release are upgraded under traffic, in real clusters; needs root
+	TOMBOLO_EARLIER_BIN=$(PREVIOUS) $(RELEASED) $(OWN_TESTS)
 
 .PHONY: broker-chart
 broker-chart: programs release $(PREVIOUS) ## The brokers' chart with Helm: interruptions, upgrades, lost disks, a group of the previous release; needs root
@@ -343,39 +355,17 @@ istio-tools: $(ORACLE_PYTHON)
 	CGO_ENABLED=0 go -C tests/conformance/istio/generator build -mod=readonly -buildvcs=false -trimpath -gcflags='all=-N -l -dwarf=false' \
 	    -ldflags='-s -w' -o $(CACHE)/istio-generator .
 
-# Runs two stories with the releases $(1) in the cluster $(2), and with the flags $(3).
-define with_earlier
-	for earlier in $(1); do \
-	    TOMBOLO_EARLIER_BIN=$$earlier TOMBOLO_EARLIER_CLUSTER=$(2) \
-	        $(RELEASED) $(CHAOS) --traffic-percent 30 --out target/chaos-earlier $(3) cluster-vanishes gateway-killed; \
-	done
-endef
+# Runs the previous release in the cluster $(1) of the lab.
+previous_in = TOMBOLO_EARLIER_BIN=$(PREVIOUS) TOMBOLO_EARLIER_CLUSTER=$(1) $(RELEASED)
+MIXED_STORIES := $(CHAOS) --traffic-percent 30 --out target/chaos-earlier cluster-vanishes gateway-killed
 
+# In the stories, aks-westeurope fails, and gke-us-central1 calls it.
 .PHONY: earlier
-earlier: build release $(RELEASES) earlier-grants ## Callers of this version leave a failed cluster of each release, and their sidecars call each other
-	$(call with_earlier,$(RELEASES),aks-westeurope)
-	for earlier in $(EARLIER_TUNNELS) $(EARLIER_STAND_INS) $(EARLIER_BYTES) $(PREVIOUS); do \
-	    TOMBOLO_EARLIER_BIN=$$earlier $(RELEASED) ONLY=earlier_sidecars_and_new_ones $(OWN_TESTS); \
-	done
-	TOMBOLO_EARLIER_BIN=$(EARLIER_MESH) $(RELEASED) $(OWN_TESTS)
-
-# The caller's proxies decide about failover. So the callers of a release get the budget that a clusterset of only that release
-# needs. In 0.4 and 0.5, a request on a kept connection waits for its reset, and the client may give up first.
-.PHONY: earlier-callers
-earlier-callers: build release $(RELEASES) ## Callers of each release leave a failed cluster of this version
-	$(call with_earlier,$(EARLIER) $(PREVIOUS),gke-us-central1)
-	$(call with_earlier,$(EARLIER_MESH) $(EARLIER_TUNNELS),gke-us-central1,--failover-ms 2000)
-	$(call with_earlier,$(EARLIER_STAND_INS) $(EARLIER_BYTES),gke-us-central1,--failover-ms 6000 --failed 6)
-
-.PHONY: earlier-grants
-earlier-grants: build release $(PREVIOUS)
+earlier: build release $(PREVIOUS) ## With the previous release: failover in both directions, an upgrade of brokers under writes, and mixed sidecars; needs root
+	$(call previous_in,aks-westeurope) $(MIXED_STORIES)
+	$(call previous_in,gke-us-central1) $(MIXED_STORIES)
+	$(call previous_in,aks-westeurope) $(DISCOVERY_TEST) upgrade
 	TOMBOLO_EARLIER_BIN=$(PREVIOUS) $(RELEASED) $(OWN_TESTS)
-
-.PHONY: earlier-brokers
-earlier-brokers: build release $(RELEASES) ## Groups of each release are upgraded broker by broker, under writes; needs root
-	for earlier in $(RELEASES); do \
-	    TOMBOLO_EARLIER_BIN=$$earlier TOMBOLO_EARLIER_CLUSTER=aks-westeurope $(RELEASED) $(DISCOVERY_TEST) upgrade; \
-	done
 
 # The program of an earlier commit. It is not optimised, because the tests need its protocols and not its speed. All commits share the
 # builds of their dependencies, and `--touch` makes cargo build the rest again.

@@ -25,7 +25,7 @@ jobs:
     runs-on: ubuntu-26.04
     timeout-minutes: 360
     steps:
-      # Some parts build earlier releases.
+      # Some parts build the previous release.
       - uses: actions/checkout@v5
         with: { persist-credentials: false, fetch-depth: 0 }
       - uses: actions/setup-python@v6

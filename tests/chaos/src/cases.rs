@@ -23,7 +23,7 @@ const CASE_LIMIT: Duration = Duration::from_secs(400);
 pub(crate) enum Subject {
     /// Compare the way between two clusters with plain TCP; further cases are `crowd`, `full-sidecar`, `full-edge`, `vanishing`, `vanishing-kept`, `short-gap`, `lost-requests`, `slow-connects`, `busy-channel`, `sick-replica` and `lossy`
     Network {
-        /// Leave out what earlier releases do not survive
+        /// Leave out disturbances, loss and time limits, for a busy machine
         #[arg(long)]
         calm: bool,
         #[command(flatten)]

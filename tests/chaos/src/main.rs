@@ -62,7 +62,7 @@ enum Command {
     },
 }
 
-/// How long, how heavy and how strict the stories are.
+/// How long and how heavy the stories are.
 #[derive(Debug, Clone, Copy, clap::Args)]
 struct Overrides {
     /// Length of the soak in minutes
@@ -71,34 +71,20 @@ struct Overrides {
     /// Send this part of each story's traffic and temporary exports
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(1..=100))]
     traffic_percent: u8,
-    /// Allow failover to take so long; for callers of an earlier release
-    #[arg(long)]
-    failover_ms: Option<u32>,
-    /// Allow so many more failed requests than the budget; for callers of an earlier release
-    #[arg(long, default_value_t = 0)]
-    failed: usize,
 }
 
 impl Overrides {
     fn to_args(self) -> Vec<String> {
-        let mut args = vec![
+        vec![
             format!("--soak-minutes={}", self.soak_minutes),
             format!("--traffic-percent={}", self.traffic_percent),
-            format!("--failed={}", self.failed),
-        ];
-        args.extend(self.failover_ms.map(|ms| format!("--failover-ms={ms}")));
-        args
+        ]
     }
 
     fn apply(self, mut story: Story) -> Story {
         let export_rate = &mut story.needs.export_rate;
         export_rate.every = export_rate.every * 100 / u32::from(self.traffic_percent);
         story.load = story.load.percent(self.traffic_percent);
-
-        story.budget.failed += self.failed;
-        if let Some(ms) = self.failover_ms {
-            story.budget.failover_p99_ms = Some(ms.into());
-        }
         story
     }
 }

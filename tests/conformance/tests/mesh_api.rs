@@ -10,7 +10,7 @@ use tombolo_test_support::{binary, repository};
 
 #[test]
 #[ignore = "needs real clusters; `make mesh-conformance` runs it"]
-fn sidecars_pass_the_suite_of_gateway_api() {
+fn sidecars_pass_the_suite_of_gateway_api_over_ipv4() {
     pass_the_suite(ClusterSpec::numbered(1).quick_dns(), ENABLED, "ipv4");
 }
 

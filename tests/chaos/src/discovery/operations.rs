@@ -85,7 +85,7 @@ pub async fn new_broker(lab: &mut Lab) -> Result<String> {
     ))
 }
 
-/// Upgrades a group of an earlier release broker by broker, under writes. On the way, a leader of each version feeds a broker
+/// Upgrades a group of the previous release broker by broker, under writes. On the way, a leader of each version feeds a broker
 /// of the other one by snapshot.
 pub async fn upgrade(lab: &mut Lab) -> Result<String> {
     lab.prepare(clusterset(1, Profile::Lan)).await?;

@@ -116,8 +116,7 @@ impl Plan {
         }
     }
 
-    /// The same with only what earlier releases survive: no disturbance, no loss, no reset, no bounds, and few readers
-    /// that stop.
+    /// The same for a busy machine: no disturbance, no loss, no reset, no bounds, and few readers that stop.
     #[must_use]
     pub fn calm(mut self) -> Self {
         self.has_bounds = false;

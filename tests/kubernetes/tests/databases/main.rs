@@ -1,7 +1,7 @@
 //! PostgreSQL, MongoDB and etcd over two real clusters with equal pod ranges, under writes. The reference is the same database
 //! within one cluster.
 //!
-//! Needs root, `TOMBOLO_BIN`, release 0.4 in `TOMBOLO_EARLIER_BIN`, and the programs in `DATABASES`.
+//! Needs root, `TOMBOLO_BIN`, the previous release in `TOMBOLO_EARLIER_BIN`, and the programs in `DATABASES`.
 
 mod database;
 mod manifests;

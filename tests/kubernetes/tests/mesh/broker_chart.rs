@@ -275,9 +275,16 @@ fn a_clusterset_of_the_previous_release_moves_to_the_chart_and_the_file() {
         {earlier} grant confine pay --by jurisdiction
         {earlier} grant reserve pay --exporters hub,later"
     ));
-    assert!(printed(&operator, "tombolo get settings").contains("too old"));
 
+    println!("the chart's Job checks the releases with its own permissions");
     release(&operator, TOMBOLO_IMAGE, "");
+    let log = job_log(&operator);
+    assert!(log.contains("no broker or connected member is older"), "{log}");
+    assert!(
+        log.contains("the sidecars of this cluster are not checked"),
+        "{log}"
+    );
+
     let file = operator.succeeds("tombolo get settings -o yaml | tee clusterset.yaml");
     assert!(file.contains("weight: 200") && file.contains("confineBy: jurisdiction"));
 

@@ -6,13 +6,13 @@ use anyhow::{Result, bail, ensure};
 
 use crate::wide_area::{CLUSTERS, Node};
 
-/// Names the `tombolo` of an earlier release.
+/// Names the `tombolo` of the previous release.
 const EARLIER_BINARY: &str = "TOMBOLO_EARLIER_BIN";
 
 /// Names the cluster that runs it.
 const EARLIER_CLUSTER: &str = "TOMBOLO_EARLIER_CLUSTER";
 
-/// The `tombolo` under test, and that of an earlier release if one cluster runs it.
+/// The `tombolo` under test, and that of the previous release if one cluster runs it.
 #[derive(Debug, Clone)]
 pub struct Binaries {
     current: PathBuf,
@@ -47,7 +47,7 @@ impl Binaries {
         &self.current
     }
 
-    /// The program of the earlier release.
+    /// The program of the previous release.
     #[must_use]
     pub fn earlier(&self) -> Option<&Path> {
         self.earlier.as_ref().map(|(_, path)| path.as_path())

@@ -88,7 +88,6 @@ pub(crate) fn balancer(cluster: &Cluster) -> String {
     )
 }
 
-/// Earlier releases do not know all keys, so the table has only those that differ from the default.
 fn gateway_table(cluster: &Cluster, role: Role) -> String {
     let Cluster { node, gateway, .. } = cluster;
     let address = node.address(if role == Role::Replica {

@@ -52,7 +52,6 @@ impl Layout {
 
     /// Writes the manifest `name` of a cluster.
     pub fn apply(&self, cluster: Node, name: &str, objects: &[Value]) -> Result<()> {
-        // Release 0.1 reads no List.
         let documents = Vec::from_iter(objects.iter().map(Value::to_string));
         put(&self.manifest(cluster, name), &documents.join("\n---\n"))
     }

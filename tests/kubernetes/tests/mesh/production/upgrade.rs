@@ -1,23 +1,28 @@
-//! An upgrade from an earlier release, under traffic.
+//! An upgrade from the previous release, under traffic: first the broker, then the members, then the sidecars.
 
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::{env, fs};
 
 use serde_json::{Value, json};
 use tombolo_bed::{Cluster, Installation, TOMBOLO_IMAGE, TOMBOLO_NEXT_IMAGE, Testbed, tools_image};
-use tombolo_test_support::binary;
+use tombolo_test_support::{binary, within};
 
-use super::{NAME, SYSTEM, Stage, await_end_of_old_pods, keys, roll_out, specs};
+use super::{NAME, SYSTEM, Stage, await_end_of_old_pods, items, keys, roll_out, specs};
 use crate::callers::Callers;
-use crate::{apply, get};
+use crate::{TIMEOUT, get, run};
+
+/// With this, the server goes on until its callers know that it ends. So its restart needs to fail no request.
+const GRACEFUL: &str = r#"{"spec": {"template": {"spec": {
+    "terminationGracePeriodSeconds": 15,
+    "containers": [{"name": "checkout", "lifecycle": {"preStop": {"sleep": {"seconds": 10}}}}]
+}}}}"#;
 
 #[test]
-#[ignore = "needs an earlier release; `make upgrades` runs it"]
-fn an_upgrade_keeps_identity_grants_and_addresses() {
+#[ignore = "needs the previous release; `make upgrades` runs it"]
+fn an_upgrade_keeps_identity_grants_and_addresses_and_loses_no_more_calls_than_a_rollout() {
     let earlier = env::var_os("TOMBOLO_EARLIER_BIN").map(PathBuf::from);
-    let earlier = earlier.expect("TOMBOLO_EARLIER_BIN is the path of an earlier `tombolo`");
+    let earlier = earlier.expect("TOMBOLO_EARLIER_BIN is the path of the previous `tombolo`");
     let images = [(TOMBOLO_IMAGE, &earlier), (TOMBOLO_NEXT_IMAGE, &binary())];
     let images = images.map(|(name, binary)| tools_image(&[name], binary).expect("the image is built"));
     // The broker and the commands use this link.
@@ -36,29 +41,36 @@ fn an_upgrade_keeps_identity_grants_and_addresses() {
         testbed,
     };
     stage.start_shop();
+    run(
+        stage.one(),
+        &[
+            "patch",
+            "deployment/checkout",
+            "--namespace=shop",
+            "--patch",
+            GRACEFUL,
+        ],
+    );
+    await_new_server(stage.one());
     let grant = ["grant", "set", "shop/checkout", "--exporter=c1", "--importers=c2"];
     stage.installation.run(&grant).expect("the grant is set");
     let before = kept(&stage);
+
+    let one = stage.testbed.cluster("c1");
+    let two = stage.testbed.cluster("c2");
+    let mut callers = vec![
+        start_callers(one, "callers", "enabled"),
+        start_callers(two, "callers", "enabled"),
+        start_callers(two, "outsiders", "disabled"),
+    ];
 
     println!("the broker is upgraded");
     stage.installation.stop_broker().expect("the broker stops");
     fs::remove_file(&program).expect("the link is removed");
     symlink(binary(), &program).expect("a link");
     stage.installation.start_broker().expect("the broker starts");
+    await_check_of_releases(&stage);
 
-    a_dry_run_names_the_own_names_that_will_move(&stage);
-
-    let one = stage.one();
-    let two = stage.two();
-    let url = format!("http://{NAME}");
-    let callers = [
-        (one, "callers", "enabled"),
-        (two, "callers", "enabled"),
-        (two, "outsiders", "disabled"),
-    ];
-    let callers = callers.map(|(cluster, namespace, mesh)| {
-        Callers::with_options(cluster, namespace, mesh, "--rate 10/s", &url)
-    });
     for cluster in [one, two] {
         println!("{} is upgraded", cluster.name());
         let upgraded = stage.tombolo(&[
@@ -74,66 +86,102 @@ fn an_upgrade_keeps_identity_grants_and_addresses() {
     assert_eq!(kept(&stage), before);
     keys::only_the_agent_has_the_signing_key(one);
     stage.await_json(
-        "earlier sidecars are no problem",
+        "sidecars of the previous release are no problem",
         &["check", "--context=c1"],
         |check| check["healthy"] == true,
     );
+    assert_eq!(failures(&callers), 0, "the upgrade fails no request");
 
-    // A pod before 0.3 is not ready while its gateway drains, so kube-proxy cuts its tunnels. Each caller has one
-    // connection through it, whose next request can stay unanswered.
-    let lost = callers.each_ref().map(Callers::failures_after_start);
-    let [local, through_gateway @ ..] = &lost;
-    assert!(local.is_empty(), "{lost:?}");
-    for failed in through_gateway {
-        assert!(
-            failed.is_empty() || (is_before_0_3(&earlier) && *failed == ["000"]),
-            "{lost:?}"
-        );
-    }
-
-    println!("earlier sidecars follow a rollout of the new release");
+    println!("sidecars of the previous release follow a rollout of this one");
     roll_out(&[one, two]);
     [one, two].into_iter().for_each(await_end_of_old_pods);
-    for (callers, before) in callers.iter().zip(lost) {
-        callers.await_count(callers.count() + 100);
-        let failed = callers.failures_after_start();
-        println!("{} requests, failed: {failed:?}", callers.count());
-        assert_eq!(failed, before, "the rollout fails no request");
+    assert_eq!(failures(&callers), 0, "the rollout fails no request");
+
+    println!("new sidecars call the server's old one");
+    callers.extend([one, two].map(|cluster| start_callers(cluster, "newcomers", "enabled")));
+    assert_eq!(failures(&callers), 0, "both releases work together");
+
+    println!("the server's sidecar is upgraded under old and new callers");
+    assert_eq!(restart_server(one), env!("CARGO_PKG_VERSION"));
+    let by_upgrade = failures(&callers);
+
+    println!("the server restarts with the same sidecar");
+    restart_server(one);
+    let by_rollout = failures(&callers) - by_upgrade;
+    assert!(
+        by_upgrade <= by_rollout,
+        "the upgrade of a sidecar fails {by_upgrade} requests, and a rollout {by_rollout}"
+    );
+}
+
+fn start_callers<'a>(cluster: &'a Cluster, namespace: &'static str, mesh: &str) -> Callers<'a> {
+    Callers::with_options(cluster, namespace, mesh, "--rate 10/s", &format!("http://{NAME}"))
+}
+
+/// The number of failed requests so far. Each caller first sends some more, because its log can be behind.
+fn failures(callers: &[Callers<'_>]) -> usize {
+    let wanted = Vec::from_iter(callers.iter().map(|one| one.count() + 100));
+    for (one, count) in callers.iter().zip(wanted) {
+        one.await_count(count);
     }
+
+    let failed = Vec::from_iter(callers.iter().map(Callers::failures_after_start));
+    println!("failed so far: {failed:?}");
+    failed.iter().map(Vec::len).sum()
 }
 
-fn a_dry_run_names_the_own_names_that_will_move(stage: &Stage) {
-    let names_checkout = || {
-        let preview = stage.tombolo(&[
-            "upgrade",
-            "--context=c2",
-            "--image",
-            TOMBOLO_NEXT_IMAGE,
-            "--dry-run",
-        ]);
-        assert!(preview.status.success(), "{preview:?}");
+/// Waits until a dry run has asked the broker, and accepts the members and sidecars of the previous release.
+fn await_check_of_releases(stage: &Stage) {
+    let dry_run = [
+        "upgrade",
+        "--context=c1",
+        "--image",
+        TOMBOLO_NEXT_IMAGE,
+        "--dry-run",
+    ];
 
-        let text = String::from_utf8_lossy(&[preview.stdout, preview.stderr].concat()).into_owned();
-        text.contains("follow results and drains. That concerns shop/checkout")
-    };
-    let service = |annotations: &str| {
-        format!(
-            "{{apiVersion: v1, kind: Service, metadata: {{name: checkout, namespace: shop, annotations: {{{annotations}}}}}, \
-             spec: {{selector: {{app: checkout}}, ports: [{{name: http, port: 80}}]}}}}"
-        )
-    };
-
-    apply(stage.two(), &service(""));
-    assert!(!names_checkout(), "the Service has not opted in");
-    apply(stage.two(), &service("tombolo.io/failover: clusterset"));
-    assert!(names_checkout(), "the Service has opted in");
+    stage.await_json("the check of releases passes", &dry_run, |report| {
+        let checks = report["checks"].as_array().into_iter().flatten();
+        let of_releases = checks.filter(|check| check["check"] == "releases");
+        of_releases
+            .map(|check| check["verdict"].as_str())
+            .eq([Some("pass"); 2])
+    });
 }
 
-fn is_before_0_3(program: &Path) -> bool {
-    let output = Command::new(program).arg("--version").output().expect("it runs");
-    [b"tombolo 0.1.", b"tombolo 0.2."]
-        .iter()
-        .any(|version| output.stdout.starts_with(*version))
+/// Returns the version of the server's new sidecar.
+fn restart_server(cluster: &Cluster) -> String {
+    run(
+        cluster,
+        &["rollout", "restart", "deployment/checkout", "--namespace=shop"],
+    );
+
+    let pod = await_new_server(cluster);
+    let version = pod["metadata"]["labels"]["tombolo.io/sidecar"].as_str();
+    version.expect("the server has a sidecar").to_owned()
+}
+
+/// Waits until the old pod has ended, and returns the new one.
+fn await_new_server(cluster: &Cluster) -> Value {
+    run(
+        cluster,
+        &[
+            "rollout",
+            "status",
+            "deployment/checkout",
+            "--namespace=shop",
+            "--timeout=180s",
+        ],
+    );
+
+    let (pod, _) = within(TIMEOUT, "the old server has ended", || {
+        let pods = get(cluster, &["pods", "--namespace=shop", "--selector=app=checkout"]);
+        match items(&pods) {
+            [only] => Ok(only.clone()),
+            several => Err(several.len()),
+        }
+    });
+    pod
 }
 
 /// What an upgrade must not change.
