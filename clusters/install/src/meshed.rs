@@ -5,12 +5,11 @@
 pub mod conditions;
 pub mod coverage;
 pub mod explain;
-pub mod http_probe;
 pub mod modes;
 pub mod network;
 mod node_mode;
 pub mod pod;
-pub mod probes;
+mod probe_ports;
 pub mod refused;
 pub mod request;
 

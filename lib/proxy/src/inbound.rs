@@ -40,7 +40,7 @@ use crate::flow::{self, Permit};
 use crate::http::{self, Handler};
 use crate::outbound::Outbound;
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, Record};
-use crate::transport::opening::{Content, Origin};
+use crate::transport::opening::Content;
 use crate::transport::reply::Incoming;
 use crate::upstream::port::Port;
 use crate::upstream::{Attempt, BackendConnection, Route, Upstream};

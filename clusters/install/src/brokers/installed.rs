@@ -1,5 +1,7 @@
 //! The existing broker group in a cluster.
 
+mod stored;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -7,6 +9,7 @@ use k8s_openapi::Metadata;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::ResourceExt;
 use serde::Deserialize;
 use tombolo_clusterset::Label;
 
@@ -16,11 +19,11 @@ use super::{
     BrokerOptions, BrokerValues, CHART_CONFIG_MAP, CONFIG_KEY, OPTIONS_CONFIG_MAP, ValuesFile, broker_id,
     broker_id_of_disk, name,
 };
-use crate::objects::{FIELD_MANAGER, OPTIONS_KEY};
+use crate::objects::OPTIONS_KEY;
 use crate::options::OptionError;
 use crate::platform::Platform;
 use crate::values::ContainerResources;
-use crate::versions;
+use crate::versions::{self, Release, VERSION_LABEL};
 
 /// The existing objects of a broker group.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -148,6 +151,26 @@ impl Installed {
         self.has_volume || self.clusterset_exists()
     }
 
+    /// The release of each broker that is not scaled to zero, by its id.
+    #[must_use]
+    pub fn releases(&self) -> BTreeMap<u64, Release> {
+        let parsed = |(id, version)| Some((id, Release::parse(version)?));
+        self.versions().filter_map(parsed).collect()
+    }
+
+    /// The version labels of these brokers. A missing label is empty.
+    fn versions(&self) -> impl Iterator<Item = (u64, &str)> {
+        let runs = |set: &StatefulSet| set.spec.as_ref().is_none_or(|spec| spec.replicas != Some(0));
+
+        self.sets
+            .iter()
+            .filter(move |(_, set)| runs(set))
+            .map(|(id, set)| {
+                let version = set.labels().get(VERSION_LABEL);
+                (*id, version.map_or("", String::as_str))
+            })
+    }
+
     /// The brokers whose StatefulSet asks for another disk than `options`.
     pub(crate) fn with_other_disk(&self, options: &BrokerOptions) -> impl Iterator<Item = u64> {
         let differs = |set: &StatefulSetSpec| {
@@ -171,11 +194,8 @@ impl Installed {
         platform: Platform,
         given: impl Into<ValuesFile>,
     ) -> Result<BrokerOptions, OptionError> {
-        let runs = |set: &&StatefulSet| set.spec.as_ref().is_none_or(|spec| spec.replicas != Some(0));
-        for set in self.sets.values().filter(runs) {
-            let labels = set.metadata.labels.as_ref();
-            let version = labels.and_then(|labels| labels.get("app.kubernetes.io/version"));
-            versions::check_upgrade_from(version.map_or("", String::as_str)).map_err(OptionError::Version)?;
+        for (_, version) in self.versions() {
+            versions::check_upgrade_from(version).map_err(OptionError::Version)?;
         }
         let known = self.known_values()?;
         let mut requested = given.into().over(&known)?;
@@ -194,31 +214,12 @@ impl Installed {
     /// If the stored options are invalid.
     pub fn known_values(&self) -> Result<BrokerValues, OptionError> {
         let Some(text) = &self.stored_options else {
-            return Ok(self.current_values());
+            return Ok(stored::values_of_objects(self));
         };
         serde_saphyr::from_str(text).map_err(|error| OptionError::StoredOptions {
             name: OPTIONS_CONFIG_MAP,
             reason: error.to_string(),
         })
-    }
-
-    /// The options of existing brokers without stored options, read from their objects.
-    fn current_values(&self) -> BrokerValues {
-        let set = self.sets.values().find_map(|set| set.spec.as_ref());
-        let group = BrokerValues {
-            clusterset: self.clusterset.clone(),
-            brokers: u8::try_from(self.services.len())
-                .ok()
-                .filter(|count| count % 2 == 1),
-            ..BrokerValues::default()
-        };
-        group.over(set.map(values_of_set).unwrap_or_default()).over(
-            self.services
-                .values()
-                .next()
-                .map(values_of_service)
-                .unwrap_or_default(),
-        )
     }
 }
 
@@ -251,45 +252,13 @@ fn values_of_set(set: &StatefulSetSpec) -> BrokerValues {
     }
 }
 
-fn values_of_service(service: &Service) -> BrokerValues {
-    let spec = service.spec.as_ref();
-    let ranges = spec.and_then(|spec| spec.load_balancer_source_ranges.as_ref());
-    // Skip annotations that the cloud's controllers have added.
-    let is_ours = |key: &str| {
-        let entries = service.metadata.managed_fields.iter().flatten();
-        let mut ours = entries.filter(|entry| entry.manager.as_deref() == Some(FIELD_MANAGER));
-        ours.any(|entry| {
-            let fields = entry.fields_v1.as_ref();
-            let annotations = fields.and_then(|fields| fields.0.get("f:metadata")?.get("f:annotations"));
-            annotations.is_some_and(|annotations| annotations.get(format!("f:{key}")).is_some())
-        })
-    };
-    BrokerValues {
-        annotations: service
-            .metadata
-            .annotations
-            .iter()
-            .flatten()
-            .filter(|(key, _)| is_ours(key))
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect(),
-        load_balancer_class: spec.and_then(|spec| spec.load_balancer_class.clone()),
-        source_ranges: ranges
-            .into_iter()
-            .flatten()
-            .filter_map(|range| range.parse().ok())
-            .collect(),
-        ..BrokerValues::default()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
 
     use super::super::{Addresses, IdentitySource, broker, shared};
     use super::*;
-    use crate::objects::Object;
+    use crate::objects::{FIELD_MANAGER, Object};
 
     const VALUES: &str = "{clusterset: demo, brokers: 3, image: a, pullSecrets: [x], storage: 20Gi, storageClass: gp3, annotations: {internal: 'true'}, loadBalancerClass: nlb, sourceRanges: [10.0.0.0/8], resources: {cpu: '1', memory: 1Gi}}";
 
