@@ -1,7 +1,7 @@
 //! Members: joins, certificate renewals, publish epochs, leases, removal.
 
 use bytes::Bytes;
-use tombolo_clusterset::{ClusterId, ClusterView, Lease, Steering};
+use tombolo_clusterset::{ClusterId, ClusterView, Lease};
 use tombolo_trust::{CLOCK_SKEW_MAX, Fingerprint};
 
 use super::tokens::millis;

@@ -323,7 +323,7 @@ fn a_plan_names_what_ends_and_is_empty_the_second_time() {
 
 #[test]
 fn two_plans_for_one_state_end_with_the_settings_of_the_second() {
-    let file = |west: u32, importer: &str| {
+    let file = |west: u16, importer: &str| {
         Settings::from_iter([
             Setting::Weight(cluster("west"), west),
             grant("shop/cart", &[importer]),

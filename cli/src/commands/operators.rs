@@ -2,14 +2,13 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::{OperatorName, new_key_and_csr};
 use tombolo_wire::v1;
 use tombolo_wire::v1::operator_client::OperatorClient;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::args::{GlobalOptions, Operator};
 use crate::operator::known_brokers::remember;

@@ -73,9 +73,11 @@ async fn drill_ends_on_time_although_the_agent_has_stopped() {
     let broker = FakeBroker::start();
     let mut site = Site::joined("west", &broker).await;
     site.start();
+    wait_for_snapshot(&site.feed(), "fresh", |snapshot| snapshot.fresh).await;
     let drills = DrillFeed::start(&site.config.site.agent(&Seams::host()), Seams::host());
     let drill = v1::Drill {
         duration_ms: 5_000,
+        started_unix_ms: broker.core.now_ms(),
         ..drill(52, v1::DrillKind::LinkCut)
     };
     broker.core.apply("drill", Entry::Drill(drill));

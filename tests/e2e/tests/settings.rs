@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use tombolo_test_support::{Clusterset, HANG_LIMIT, http_get, within};
+use tombolo_test_support::{Clusterset, HANG_LIMIT, within};
 
 use crate::brokers::leader;
 use crate::ca::{output, refused};

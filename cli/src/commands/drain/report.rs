@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tombolo_clusterset::model::policy::follows_drains;
 use tombolo_clusterset::model::steering::ALL_PERCENT;
-use tombolo_clusterset::operations::drain::{Drain, End, PUBLIC_WAIT_MAX, Rules, Wait};
+use tombolo_clusterset::operations::drain::{Drain, End, PUBLIC_WAIT_MAX, Wait};
 use tombolo_clusterset::operations::evidence::Tally;
 use tombolo_clusterset::{ClusterId, shortened_list};
 

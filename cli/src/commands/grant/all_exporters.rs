@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use tombolo_clusterset::model::settings::{Setting, Settings};
 use tombolo_clusterset::{ClusterId, ServiceKey};
-use tonic::Code;
 
 use super::warnings;
 use crate::args::GlobalOptions;

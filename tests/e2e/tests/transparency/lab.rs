@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tombolo_test_support::{Clusterset, Running, eventually, within};
+use tombolo_test_support::{Clusterset, eventually, within};
 
 /// The clusters, with the second byte of their addresses.
 const CLUSTERS: [(&str, u8); 2] = [("near", 11), ("far", 12)];
@@ -296,7 +296,7 @@ impl Running {
     }
 
     /// Runs the process `role` of `cluster` from the last release, until the result is dropped.
-    pub(super) fn replace(&self, cluster: &str, role: &str) -> Running {
+    pub(super) fn replace(&self, cluster: &str, role: &str) -> tombolo_test_support::Running {
         let command = match role {
             "sidecar" => "sidecar --workload shop/client",
             "sidecar-server" => "sidecar --workload shop/server",
