@@ -26,7 +26,7 @@ const RELEASE_WITH_EDGE: (&str, u64) = ("f6a05472", 1_798_583_897);
 const RELEASE_WITH_CLOSING_DRAINS: (&str, u64) = ("0db1b19a", 1_798_789_118);
 const RELEASE_WITH_POD_NAMES: (&str, u64) = ("ac700b3a", 1_798_920_887);
 const RELEASE_WITH_OUTAGES: (&str, u64) = ("6a2995ec", 1_799_101_309);
-const RELEASE_WITH_SETTINGS: (&str, u64) = ("2127aaa3", TIME);
+const RELEASE_WITH_SETTINGS: (&str, u64) = ("2127aaa3", 1_799_529_569);
 
 /// The addresses of the imports in `aks-westeurope` when the data was stored.
 const ADDRESSES: [(&str, &str); 3] = [
