@@ -41,6 +41,12 @@ impl Release {
         Self::new(self.major, self.minor.saturating_sub(MINOR_RELEASES_APART_MAX), 0)
     }
 
+    /// Whether this build has a later minor or major version.
+    #[must_use]
+    pub fn is_of_earlier_series(self) -> bool {
+        own_release().is_ok_and(|own| (self.major, self.minor) < (own.major, own.minor))
+    }
+
     /// `major.minor`, which stands for all its patches.
     pub(crate) fn series(self) -> String {
         format!("{}.{}", self.major, self.minor)

@@ -1,4 +1,4 @@
-//! `upgrade` and `install broker` refuse while a program runs that is too old. A label is enough to play one.
+//! The checks before an upgrade. A label is enough to play a program that is too old.
 
 use tombolo_bed::Version;
 use tombolo_install::options::DEFAULT_NAMESPACE;
@@ -44,13 +44,25 @@ spec:
     spec: {containers: [{name: broker, image: 'tombolo:old'}]}
 ";
 
+const POLICIES: &str = "
+apiVersion: mesh.tombolo.io/v1alpha1
+kind: TrafficPolicy
+metadata: {name: resets, namespace: default}
+spec: {targetRefs: [{kind: Service, name: orders}], retries: {'on': [Reset]}}
+---
+apiVersion: mesh.tombolo.io/v1alpha1
+kind: TrafficPolicy
+metadata: {name: statuses, namespace: default}
+spec: {targetRefs: [{kind: Service, name: stock}], retries: {codes: [500]}}
+";
+
+const LABEL: &str = "label --overwrite deployment tombolo -n tombolo-system app.kubernetes.io/version";
 const UPGRADE: &str = "upgrade --image tombolo:next";
+const JOIN: &str = "join --image tombolo:next";
 const IMAGE: &str =
     "get deployment tombolo -n tombolo-system -o jsonpath={.spec.template.spec.containers[0].image}";
 
-#[tokio::test]
-#[ignore = "needs API servers; `make installer` runs it"]
-async fn upgrade_refuses_an_old_sidecar_and_an_old_installation() {
+async fn joined() -> TestCluster {
     let test_cluster = TestCluster::start(Version::Newest, true).await;
     let cluster = test_cluster.installer().await;
     let survey = Survey::collect(&cluster, DEFAULT_NAMESPACE)
@@ -67,7 +79,13 @@ async fn upgrade_refuses_an_old_sidecar_and_an_old_installation() {
     test_cluster
         .kubectl("create secret generic tombolo-identity -n tombolo-system --from-literal=cert.pem=x")
         .await;
+    test_cluster
+}
 
+#[tokio::test]
+#[ignore = "needs API servers; `make installer` runs it"]
+async fn upgrade_refuses_an_old_sidecar_and_an_old_installation() {
+    let test_cluster = joined().await;
     test_cluster.apply(SIDECARS).await;
     let user = User::new(&test_cluster, &test_cluster.installer_kubeconfig().await);
     for flags in ["--dry-run", ""] {
@@ -75,18 +93,51 @@ async fn upgrade_refuses_an_old_sidecar_and_an_old_installation() {
         refusal.expect(false, &["shop/old (0.6.0)", "upgrade to 0.7 first"]);
         assert!(!refusal.text.contains("shop/previous"), "{}", refusal.text);
     }
+
+    // In a cluster of an earlier release, `join` is an upgrade too.
+    test_cluster.kubectl(&format!("{LABEL}=0.7.0")).await;
+    let refusal = user.run(JOIN).await;
+    refusal.expect(false, &["shop/old (0.6.0)", "upgrade to 0.7 first"]);
+
+    test_cluster.kubectl("delete pod old -n shop").await;
+    test_cluster.kubectl(&format!("{LABEL}=0.3.0")).await;
+    for command in [UPGRADE, JOIN] {
+        let refusal = user.run(command).await;
+        refusal.expect(false, &["version 0.3.0 is installed", "to 0.7 first"]);
+    }
     assert_eq!(test_cluster.kubectl(IMAGE).await, "tombolo:test");
 
-    let label = "label --overwrite deployment tombolo -n tombolo-system app.kubernetes.io/version";
-    test_cluster.kubectl("delete pod old -n shop").await;
-    test_cluster.kubectl(&format!("{label}=0.3.0")).await;
-    let refusal = user.run(UPGRADE).await;
-    refusal.expect(false, &["version 0.3.0 is installed", "to 0.7 first"]);
-
     // The user has no operator's identity, which must not block the upgrade.
-    test_cluster.kubectl(&format!("{label}=0.7.0")).await;
+    test_cluster.kubectl(&format!("{LABEL}=0.7.0")).await;
     let preview = user.run(&format!("{UPGRADE} --dry-run")).await;
     preview.expect(true, &["brokers and members are not checked", "would be changed"]);
+}
+
+#[tokio::test]
+#[ignore = "needs API servers; `make installer` runs it"]
+async fn a_dry_run_names_the_policies_whose_meaning_changes() {
+    let test_cluster = joined().await;
+    let definition = tombolo_test_support::repository().join("clusters/crds");
+    test_cluster
+        .kubectl(&format!(
+            "apply --server-side --force-conflicts -f {}",
+            definition.display()
+        ))
+        .await;
+    test_cluster
+        .kubectl("wait --for=condition=Established crd/trafficpolicies.mesh.tombolo.io")
+        .await;
+    test_cluster.apply(POLICIES).await;
+    let user = User::administrator(&test_cluster);
+
+    let same_release = user.run(&format!("{UPGRADE} --dry-run")).await;
+    same_release.expect(true, &["would be changed"]);
+    assert!(!same_release.text.contains("only reads"), "{}", same_release.text);
+
+    test_cluster.kubectl(&format!("{LABEL}=0.7.0")).await;
+    let preview = user.run(&format!("{UPGRADE} --dry-run")).await;
+    preview.expect(true, &["default/resets repeats only reads", "retries.methods"]);
+    assert!(!preview.text.contains("default/statuses"), "{}", preview.text);
 }
 
 #[tokio::test]

@@ -14,9 +14,11 @@ use tombolo_install::shell::error::Error;
 use tombolo_install::shell::join::{JoinReport, JoinRequest, RESOLVED_NAME, join};
 use tombolo_install::shell::progress::Change;
 use tombolo_install::shell::survey::{Survey, ranges_of};
+use tombolo_install::shell::upgrade::installed_release;
 use tombolo_trust::JoinToken;
 
 use super::options::surveyed_layers;
+use super::outdated::replace_release;
 use super::progress::ProgressLines;
 use crate::args::{GlobalOptions, JoinKube};
 use crate::operator::view::View;
@@ -122,15 +124,29 @@ pub(crate) async fn run(
         dry_run: kube.wait.dry_run,
         within: kube.wait.timeout,
     };
+    let outcome = install(target, &cluster, &survey, &request).await;
+    finish(target, &cluster, &request, outcome)
+}
+
+/// `join` applies the objects of this release. In a cluster of an earlier one, that is an upgrade, and needs the same checks.
+async fn install(
+    target: &GlobalOptions,
+    cluster: &Cluster,
+    survey: &Survey,
+    request: &JoinRequest,
+) -> Result<JoinReport, Error> {
+    if survey.stored_options.is_some()
+        && survey.foreign.is_none()
+        && let Some(from) = installed_release(cluster, request.options.namespace.as_str()).await?
+        && from.is_of_earlier_series()
+    {
+        return replace_release(target, cluster, survey, request, from).await;
+    }
+
     let mut progress = ProgressLines {
         dry_run: request.dry_run,
     };
-    finish(
-        target,
-        &cluster,
-        &request,
-        join(&cluster, &survey, &request, &mut progress).await,
-    )
+    join(cluster, survey, request, &mut progress).await
 }
 
 /// Prints the result. Failed checks were already printed.

@@ -5,27 +5,54 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use tombolo_install::brokers::Installed;
 use tombolo_install::outdated::{BrokerReply, Evidence};
-use tombolo_install::preflight::Finding;
+use tombolo_install::preflight::{Finding, Verdict, verdict};
+use tombolo_install::shell::changed_policies::changed_policies;
 use tombolo_install::shell::cluster::Cluster;
+use tombolo_install::shell::error::Error;
+use tombolo_install::shell::join::{JoinReport, JoinRequest, join};
 use tombolo_install::shell::outdated::pods;
+use tombolo_install::shell::progress::Progress;
+use tombolo_install::shell::survey::Survey;
+use tombolo_install::versions::Release;
 use tombolo_wire::v1;
 
+use super::progress::ProgressLines;
 use crate::args::GlobalOptions;
 use crate::commands::status::{groups, query_brokers};
 use crate::operator::BrokerConnector;
 
-/// The findings for `upgrade` of the member in `namespace`. The command needs no operator's identity, but uses one if it has it.
-pub(super) async fn check_for_member(
+/// Replaces the installation of the release `from`, unless a program is too old for that. The check needs no operator's identity,
+/// but uses one if it has it.
+pub(super) async fn replace_release(
     target: &GlobalOptions,
     cluster: &Cluster,
-    namespace: &str,
-) -> Result<Vec<Finding>> {
+    survey: &Survey,
+    request: &JoinRequest,
+    from: Release,
+) -> Result<JoinReport, Error> {
     let evidence = Evidence {
         installed_brokers: BTreeMap::new(),
         replies: ask_operators_brokers(target).await,
-        pods: pods(cluster, Some(namespace)).await?,
+        pods: pods(cluster, Some(request.options.namespace.as_str())).await?,
     };
-    Ok(evidence.findings())
+    let mut checks = evidence.findings();
+    if from.is_of_earlier_series() {
+        checks.extend(changed_policies(cluster).await);
+    }
+
+    let mut progress = ProgressLines {
+        dry_run: request.dry_run,
+    };
+    progress.checked(&checks);
+    if verdict(&checks) == Verdict::Fail {
+        return Err(Error::Checks(checks));
+    }
+
+    let mut outcome = join(cluster, survey, request, &mut progress).await;
+    if let Ok(JoinReport { findings, .. }) | Err(Error::Checks(findings)) = &mut outcome {
+        findings.extend(checks);
+    }
+    outcome
 }
 
 /// The findings for `install broker`. `connector` has all brokers of the group, if one of them answers.

@@ -5,17 +5,14 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use tombolo_install::options::InstallOptions;
-use tombolo_install::preflight::{Verdict, verdict};
 use tombolo_install::shell::cluster::Cluster;
-use tombolo_install::shell::error::Error;
-use tombolo_install::shell::join::{JoinReport, JoinRequest, join};
-use tombolo_install::shell::progress::Progress;
+use tombolo_install::shell::join::JoinRequest;
 use tombolo_install::shell::survey::Survey;
 use tombolo_install::shell::upgrade::upgradable;
 
+use super::join::finish;
 use super::options::installed_layers;
-use super::outdated;
-use super::progress::ProgressLines;
+use super::outdated::replace_release;
 use crate::args::{GlobalOptions, Upgrade};
 use crate::output::eprint_line;
 
@@ -41,19 +38,7 @@ pub(crate) async fn run(target: &GlobalOptions, args: Upgrade) -> Result<ExitCod
     eprint_line(
         "  2. this cluster: CRDs, permissions, configuration, then the pods; each new pod is ready before an old one stops",
     );
-    let mut progress = ProgressLines {
-        dry_run: args.dry_run,
-    };
 
-    let releases = outdated::check_for_member(target, &cluster, request.options.namespace.as_str()).await?;
-    progress.checked(&releases);
-    if verdict(&releases) == Verdict::Fail {
-        return super::join::finish(target, &cluster, &request, Err(Error::Checks(releases)));
-    }
-
-    let mut outcome = join(&cluster, &survey, &request, &mut progress).await;
-    if let Ok(JoinReport { findings, .. }) | Err(Error::Checks(findings)) = &mut outcome {
-        findings.extend(releases);
-    }
-    super::join::finish(target, &cluster, &request, outcome)
+    let outcome = replace_release(target, &cluster, &survey, &request, installed.from).await;
+    finish(target, &cluster, &request, outcome)
 }

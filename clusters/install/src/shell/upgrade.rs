@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
 use kube::api::Api;
 
 use super::cluster::Cluster;
@@ -25,30 +26,44 @@ pub struct Upgradable {
 /// be upgraded.
 pub async fn upgradable(cluster: &Cluster, namespace: &str) -> Result<Upgradable, Error> {
     let refused = |reason: String| Error::Refused { reason };
-    let deployment = Api::<Deployment>::namespaced(cluster.client(), namespace)
-        .get_opt(NAME)
-        .await
-        .map_err(|error| Error::api(format!("read Deployment {namespace}/{NAME}"), &error))?
-        .ok_or_else(|| {
-            refused(format!(
-                "Tombolo is not installed in namespace {namespace}; install it with `tombolo join --context …`"
-            ))
-        })?;
-    let annotations = deployment.metadata.annotations.unwrap_or_default();
-    if let Some(release) = annotations.get("meta.helm.sh/release-name") {
+    let deployment = deployment(cluster, namespace).await?.ok_or_else(|| {
+        refused(format!(
+            "Tombolo is not installed in namespace {namespace}; install it with `tombolo join --context …`"
+        ))
+    })?;
+    if let Some(release) = deployment.annotations().get("meta.helm.sh/release-name") {
         return Err(refused(format!(
             "this installation belongs to Helm; run `kubectl apply --server-side --force-conflicts -f clusters/crds` (Helm does not upgrade CRDs), then `helm upgrade {release} clusters/chart --namespace {namespace} --reset-then-reuse-values`"
         )));
     }
-    let labels = deployment.metadata.labels.unwrap_or_default();
-    let version = labels.get(VERSION_LABEL).cloned().unwrap_or_default();
-    let from = versions::check_upgrade_from(&version).map_err(refused)?;
+    let from = upgradable_release(&deployment)?;
     let values = stored_options(cluster, namespace).await?.ok_or_else(|| {
         refused(format!(
             "the ConfigMap {namespace}/{OPTIONS_CONFIG_MAP} does not exist, so this installation was not made with `tombolo join`. Print the new manifests with `tombolo install --print` and apply them the same way as before, starting with clusters/crds"
         ))
     })?;
     Ok(Upgradable { from, values })
+}
+
+/// The release of the installation in `namespace`, if there is one.
+///
+/// # Errors
+/// [`Error::Refused`] if this build cannot take its place.
+pub async fn installed_release(cluster: &Cluster, namespace: &str) -> Result<Option<Release>, Error> {
+    let deployment = deployment(cluster, namespace).await?;
+    deployment.as_ref().map(upgradable_release).transpose()
+}
+
+async fn deployment(cluster: &Cluster, namespace: &str) -> Result<Option<Deployment>, Error> {
+    Api::namespaced(cluster.client(), namespace)
+        .get_opt(NAME)
+        .await
+        .map_err(|error| Error::api(format!("read Deployment {namespace}/{NAME}"), &error))
+}
+
+fn upgradable_release(deployment: &Deployment) -> Result<Release, Error> {
+    let version = deployment.labels().get(VERSION_LABEL).map_or("", String::as_str);
+    versions::check_upgrade_from(version).map_err(|reason| Error::Refused { reason })
 }
 
 /// The stored options of the installation in `namespace`, as YAML. `None` if it was not made with `join` or
