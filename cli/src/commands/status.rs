@@ -643,6 +643,18 @@ mod tests {
     }
 
     #[test]
+    fn the_network_is_not_blamed_while_a_broker_is_too_old() {
+        let mut view = view();
+        std::sync::Arc::make_mut(&mut view.observed[0].snapshot).fresh = false;
+        let mut replies = [reply(1, 1), reply(2, 1)];
+        let printed = |replies: &[_]| text(&Status::of(&view, replies, None, None));
+        assert!(printed(&replies).contains("last snapshot; check the network"));
+
+        replies[1].stores_priorities = false;
+        assert!(printed(&replies).contains("last snapshot; upgrade broker 2 first"));
+    }
+
+    #[test]
     fn links_that_were_not_checked_are_named() {
         let mut view = view();
         let printed = |view: &View| text(&Status::of(view, &[reply(1, 1)], None, None));

@@ -35,7 +35,7 @@ pub(super) fn of(
     findings.extend(member_findings(view));
     findings.extend(group.into_iter().flat_map(|group| unheard_members(view, group)));
     findings.extend(link_findings(view));
-    findings.extend(agent_findings(view));
+    findings.extend(agent_findings(view, replies));
     findings.extend(service_findings(view));
     findings.extend(member_problems(view, replies));
     findings.extend(outdated::findings(replies));
@@ -217,7 +217,13 @@ fn link_findings(view: &View) -> Vec<Finding> {
     findings
 }
 
-fn agent_findings(view: &View) -> Vec<Finding> {
+fn agent_findings(view: &View, replies: &[v1::GroupStatusReply]) -> Vec<Finding> {
+    // An agent leaves a broker that refuses its changes.
+    let remedy = match outdated::brokers(replies).first() {
+        Some(id) => format!("upgrade broker {id} first"),
+        None => "check the network between the agent and the brokers".to_owned(),
+    };
+
     let mut findings = Vec::new();
     let now = now_unix_ms();
     for observed in &view.observed {
@@ -229,7 +235,7 @@ fn agent_findings(view: &View) -> Vec<Finding> {
                 Finding::problem(
                     about,
                     "its agent cannot reach a broker and uses its last snapshot",
-                    "check the network between the agent and the brokers",
+                    remedy.as_str(),
                 )
             } else {
                 Finding::problem(

@@ -6,21 +6,36 @@ use tombolo_wire::v1;
 
 use crate::finding::Finding;
 
-/// A problem for each of them that `replies` name.
-pub(super) fn findings(replies: &[v1::GroupStatusReply]) -> Vec<Finding> {
-    let brokers = replies.iter().filter(|reply| !reply.stores_priorities);
-    let members = replies.iter().flat_map(|reply| &reply.members_without_priorities);
-    let names: BTreeSet<String> = brokers
-        .map(|reply| format!("broker {}", reply.answered_by))
-        .chain(members.cloned())
-        .collect();
+const REMEDY: &str = "upgrade it to 0.7 first, with the `tombolo` of 0.7";
 
-    let finding = |name: String| {
+/// The ids of the brokers that are too old.
+pub(super) fn brokers(replies: &[v1::GroupStatusReply]) -> BTreeSet<u64> {
+    let outdated = replies.iter().filter(|reply| !reply.stores_priorities);
+    outdated.map(|reply| reply.answered_by).collect()
+}
+
+/// A problem for each broker and member that is too old.
+pub(super) fn findings(replies: &[v1::GroupStatusReply]) -> Vec<Finding> {
+    let of_broker = |id| {
         Finding::problem(
-            name,
-            "is older than 0.7, and does not work with this release",
-            "upgrade it to 0.7 first, with the `tombolo` of 0.7",
+            format!("broker {id}"),
+            "is older than 0.7, so brokers of this release refuse every change, also of exports and their ready pods",
+            REMEDY,
         )
     };
-    names.into_iter().map(finding).collect()
+    let of_member = |member: &String| {
+        Finding::problem(
+            member.as_str(),
+            "is older than 0.7, and does not work with this release",
+            REMEDY,
+        )
+    };
+
+    let members = replies.iter().flat_map(|reply| &reply.members_without_priorities);
+    let members = BTreeSet::from_iter(members).into_iter().map(of_member);
+    brokers(replies)
+        .into_iter()
+        .map(of_broker)
+        .chain(members)
+        .collect()
 }
