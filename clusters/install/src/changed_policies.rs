@@ -8,7 +8,7 @@ use crate::preflight::Finding;
 /// The name of the check in a report.
 pub(crate) const CHECK: &str = "changed-policies";
 
-/// The words of `retries.on` that can stand for a reset or a timeout.
+/// The words of `retries.on` that can match a reset or a timeout.
 const WORDS: [&str; 4] = ["Reset", "Timeout", "Unavailable", "DeadlineExceeded"];
 
 /// The statuses with which a sidecar answers a reset or a timeout.

@@ -47,7 +47,7 @@ impl Release {
         own_release().is_ok_and(|own| (self.major, self.minor) < (own.major, own.minor))
     }
 
-    /// `major.minor`, which stands for all its patches.
+    /// The version without its patch number, such as `0.8`.
     pub(crate) fn series(self) -> String {
         format!("{}.{}", self.major, self.minor)
     }

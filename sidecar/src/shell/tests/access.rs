@@ -232,7 +232,7 @@ async fn rules_are_about_the_caller_for_whom_a_gateway_connects() {
         let answer = request(&mut stream, "GET /a HTTP/1.1").await;
         assert!(answer.starts_with(expected), "{caller}: {answer}");
     }
-    // A gateway that names nobody calls for itself.
+    // A gateway that names no caller is the caller itself.
     let mut stream = mtls(&site, &gateway).await.unwrap();
     let answer = request(&mut stream, "GET /a HTTP/1.1").await;
     assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");

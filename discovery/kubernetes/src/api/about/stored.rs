@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::api::well_known::FIELD_MANAGER;
 
-/// Whether an agent has written the spec, and nobody else manages a part of it.
+/// Whether an agent has written the spec, and no other field manager owns a part of it.
 pub(super) fn is_written_only_by_agents(meta: &ObjectMeta) -> bool {
     let entries = meta.managed_fields.iter().flatten();
     let mut managers = entries
