@@ -8,6 +8,9 @@ use crate::samples::Samples;
 /// Most commit indexes that a follower remembers. Further ones get the time of the last.
 const TARGETS_MAX: usize = 1_024;
 
+/// A link counts as slow only if all calls of so many seconds were slow. A machine that starts many processes is busy for several.
+const ROUND_TRIP_SECONDS: usize = 30;
+
 /// The results of a follower's calls to one leader.
 #[derive(Debug, Default)]
 pub struct LeaderCalls {
@@ -16,7 +19,10 @@ pub struct LeaderCalls {
     failing_since: Option<Instant>,
     /// From then until the end of the last call.
     failed_for: Duration,
-    round_trips: Samples,
+    /// When the present second began, and its shortest round trip.
+    second: Option<(Instant, Duration)>,
+    /// The shortest round trips of the seconds before.
+    round_trips: Samples<ROUND_TRIP_SECONDS>,
 }
 
 impl LeaderCalls {
@@ -32,10 +38,20 @@ impl LeaderCalls {
         if is_answered {
             self.failing_since = None;
             self.failed_for = Duration::ZERO;
-            self.round_trips.push(now - began);
+            self.record_round_trip(now - began, now);
         } else {
             self.failed_for = now - *self.failing_since.get_or_insert(began);
         }
+    }
+
+    fn record_round_trip(&mut self, round_trip: Duration, now: Instant) {
+        let is_over = |(began, _): &mut (Instant, Duration)| now >= *began + Duration::from_secs(1);
+        if let Some((_, shortest)) = self.second.take_if(is_over) {
+            self.round_trips.push(shortest);
+        }
+
+        let (_, shortest) = self.second.get_or_insert((now, round_trip));
+        *shortest = round_trip.min(*shortest);
     }
 
     /// Whether all calls to `leader` have failed for a third of `lease_term`. The leader then has time to act before a lease ends.
@@ -106,6 +122,27 @@ mod tests {
         assert!(call(1, 3, false));
         assert!(!call(2, 4, false));
         assert!(!call(1, 5, false));
+    }
+
+    #[test]
+    fn a_busy_start_does_not_look_like_a_slow_link() {
+        let slow = Duration::from_millis(27);
+        let fast = Duration::from_millis(1);
+        let start = Instant::now();
+        let mut now = start;
+        let mut calls = LeaderCalls::default();
+        let mut after = |seconds: u32, round_trip: Duration| {
+            for _ in 0..20 * seconds {
+                now += SECOND / 20;
+                calls.record(1, now, now + round_trip, true);
+            }
+            calls.round_trip(1)
+        };
+
+        assert_eq!(after(20, slow), None);
+        assert_eq!(after(1, fast), None);
+        assert_eq!(after(20, slow), Some(fast));
+        assert_eq!(after(20, slow), Some(slow));
     }
 
     #[test]

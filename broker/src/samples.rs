@@ -3,14 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Enough that a busy moment does not look like a slow link or disk.
-const KEPT: usize = 8;
-
-/// The last few durations.
+/// The last `KEPT` durations.
 #[derive(Debug, Default)]
-pub struct Samples(VecDeque<Duration>);
+pub struct Samples<const KEPT: usize>(VecDeque<Duration>);
 
-impl Samples {
+impl<const KEPT: usize> Samples<KEPT> {
     /// Adds a duration, and forgets the oldest.
     pub fn push(&mut self, sample: Duration) {
         if self.0.len() == KEPT {

@@ -78,7 +78,8 @@ struct Queue {
     entries: BTreeMap<u64, Entry>,
     /// When the current write began.
     began: Option<Instant>,
-    durations: Samples,
+    /// So many that a busy moment does not look like a slow disk.
+    durations: Samples<8>,
 }
 
 /// Who waits for a write.
