@@ -31,7 +31,7 @@ ISTIO_SEEDS ?= $(addprefix $(DAY)-,0 1 2 3 4 5 6 7 8 9)
 GROUPS := dependencies search failover standby links control-plane mesh node-mode ingress installation releases
 GROUP.dependencies := licences vet-large macos bench-smoke
 GROUP.search := sweep properties search
-GROUP.failover := timing scheduled-drills stories verdicts-seeds goodput-seeds real-verdicts kept-connections drains existing-application spot-nodes shared-network
+GROUP.failover := timing late-writes scheduled-drills stories verdicts-seeds goodput-seeds real-verdicts kept-connections drains existing-application spot-nodes shared-network
 GROUP.standby := standby-drain standby-gitops standby-loss standby-price databases
 GROUP.links := network-seeds crowd capacity liveness soak gateways old-kernel
 GROUP.control-plane := discovery-seeds authorities kubernetes conformance-apart flat scale cilium outage recovery production
@@ -83,6 +83,10 @@ walkthrough-kind: ## The same in Kind, with the image of the Dockerfile; needs D
 
 # The modules of the end-to-end tests that have time limits, as filters: `drains::`.
 TIMED_E2E = $(shell git grep --files-with-matches time_limit tests/e2e/tests | cut -d/ -f4 | sed 's/\.rs$$//; s/$$/::/' | sort --unique)
+
+.PHONY: late-writes
+late-writes: build ## No write that a failover has reset undoes a later one: gaps, frozen proxies, drills and drains; TOMBOLO_SEED chooses them
+	$(OWN_TESTS)
 
 .PHONY: timing
 timing: build release ## The tests that assert real times, and the end-to-end tests that have time limits; needs an idle machine and root

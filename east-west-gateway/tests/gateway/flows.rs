@@ -132,6 +132,7 @@ async fn sidecars_reach_other_clusters_through_their_own_gateway() {
             is_http1: false,
             payload: Default::default(),
             client_hello: None,
+            places: None,
             pod: Default::default(),
             cluster: Some("kind".parse().unwrap()),
         };

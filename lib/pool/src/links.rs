@@ -14,6 +14,7 @@
 
 mod address;
 mod demand;
+mod job;
 mod member;
 mod model;
 mod peer;

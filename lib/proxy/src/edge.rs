@@ -489,6 +489,7 @@ impl Edge {
         let attempts = upstream.balance(&port, backend.subset.as_deref(), client.ip());
         let route = Route {
             subset: backend.subset.clone(),
+            places: port.places(backend.subset.as_deref()),
             ..Route::new(Callee::Service(port.id.clone()), client, attempts)
         };
         Ok((Box::new(route), port.judged_call(backend.subset.as_deref())))

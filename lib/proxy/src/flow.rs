@@ -8,6 +8,7 @@ pub(crate) mod datagrams;
 pub(crate) mod detect;
 
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -17,7 +18,7 @@ use tombolo_daemon::connection_limit::{ConnectionLimit, ConnectionSlot, LimitErr
 use tombolo_daemon::relay::{Event, Party};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_daemon::shutdown::DrainGuard;
-use tombolo_tunnel::{ForwardEnd, forward_counting, when_woken};
+use tombolo_tunnel::{FlowPath, ForwardEnd, forward_counting, when_woken};
 
 use self::client::Channel;
 pub(crate) use self::client::Client;
@@ -73,12 +74,13 @@ pub(crate) async fn forward<F: Future<Output = End>>(
             backend,
             handling,
             attempts,
-            ..
+            retirement,
         } = match connected {
             Ok(connected) => connected,
             Err(error) => return Err(Box::pin(client.refuse(error)).await),
         };
 
+        let path = retirement.into_path();
         let placement = {
             let labels = attempt.labels(&upstream.process.cluster);
             let placement = route.placement(&labels.cluster);
@@ -104,10 +106,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
             (Channel::Datagrams(datagrams), Backend::Datagrams(backend)) => (datagrams, backend),
             (client, backend) => {
                 drop(route);
-                return Ok(tokio::select! {
-                    end = copy(client, backend, record) => end,
-                    end = when_woken(revoked) => end,
-                });
+                return Ok(copy_until(copy(client, backend, record), revoked, path, record).await);
             }
         };
 
@@ -128,6 +127,25 @@ pub(crate) async fn forward<F: Future<Output = End>>(
         };
         route.attempts.retain(|other| *other != attempt);
     }
+}
+
+/// Runs `copying` until it ends, or `closure` resolves. The client sees that reset only when no unanswered write can follow it along
+/// `path`. It is not read meanwhile.
+pub(crate) async fn copy_until(
+    mut copying: BoxFuture<'_, End>,
+    closure: Pin<Box<impl Future<Output = End>>>,
+    path: Option<FlowPath>,
+    record: &FlowRecord<'_>,
+) -> End {
+    let end = tokio::select! {
+        end = &mut copying => return end,
+        end = when_woken(closure) => end,
+    };
+
+    if let Some(path) = path.filter(|_| record.progress().is_none()) {
+        Box::pin(path.settle()).await;
+    }
+    end
 }
 
 /// Resolves when the flow of a client of this process must end because of a drain, a drill or a failback.

@@ -587,6 +587,10 @@ fn new_route(client: &Client, caller: &FlowCaller, callee: Callee, attempts: Vec
             Client::Connection(_) | Client::Datagrams(_) => Payload::Bytes,
         },
         client_hello: client.client_hello(),
+        places: match client {
+            Client::Tunnel(flow) => flow.header().places.clone(),
+            Client::Connection(_) | Client::Datagrams(_) => None,
+        },
         opener: match client {
             Client::Tunnel(flow) => Some(flow.path()),
             Client::Connection(_) | Client::Datagrams(_) => None,

@@ -226,10 +226,9 @@ impl Outbound {
         let (client, connected, placement) = *{ flow };
         record.connected(connected.labels(&upstream.process.cluster), connected.attempts);
 
-        tokio::select! {
-            end = flow::relay(client, connected.backend, record) => end,
-            end = Box::pin(flow::until_closure(upstream, placement, record)) => end,
-        }
+        let copying = flow::relay(client, connected.backend, record);
+        let closure = Box::pin(flow::until_closure(upstream, placement, record));
+        flow::copy_until(copying, closure, connected.retirement.into_path(), record).await
     }
 
     /// None unless ServiceEntries or an egress mode concern a connection to `destination`.
@@ -346,6 +345,7 @@ impl Outbound {
         let policies = process.compiler.of(snapshot);
 
         let mut hostname = None;
+        let mut places = None;
         let attempts = match destination {
             Destination::Service(scope, target) => {
                 let view = View::of_imports(snapshot, Some(&policies));
@@ -362,6 +362,7 @@ impl Outbound {
                 record.judge(judged);
                 if target.endpoint.is_none() {
                     record.report_to(self.upstream.failover_of_flows(&id));
+                    places = self.upstream.port(view, &id)?.places(None);
                 }
                 attempts
             }
@@ -381,6 +382,7 @@ impl Outbound {
 
         Ok(Box::new(Route {
             hostname,
+            places,
             ..Route::new(record.info.callee.clone(), client, attempts)
         }))
     }

@@ -60,7 +60,7 @@ use self::refusal::Probes;
 pub use self::refusal::RefusalProbe;
 use self::remote_connections::RemoteConnections;
 pub use self::route::{Attempt, EgressTarget, Peer};
-pub(crate) use self::route::{Fallback, NoRoute, Placement, Route};
+pub(crate) use self::route::{Fallback, NoRoute, Placement, Places, Route};
 use crate::callee::PortId;
 use crate::changes::{ActiveDrill, Changes};
 use crate::generators::Generators;

@@ -113,6 +113,7 @@ async fn main() -> Fallible<()> {
         is_http1: false,
         payload: Default::default(),
         client_hello: None,
+        places: None,
         pod: Default::default(),
         cluster: None,
     };

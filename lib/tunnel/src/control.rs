@@ -5,7 +5,7 @@
 //!   ── Hello{versions, cluster, role} ──▶
 //!   ◀── Hello{versions, cluster, role} ──            both know the common version: the tunnel is open
 //!   ◀── Ping{n} / Pong{n} ──▶                        both ping, outside the stream (`shell::pings`)
-//!   ◀── FlowUpdates, Demand ──▶                      credit of flows, and requests for more tunnels
+//!   ◀── FlowUpdates, Demand ──▶                      credit and promises of flows, and requests for more tunnels
 //!   ◀── GoAway{reason, deadline} ──▶                 no new flows; running flows may continue until the deadline
 //!   ◀── GoAway{reason, 0} ──▶                        the answer: none of your flows is left, you may close
 //! ```
@@ -85,6 +85,8 @@ pub struct Hello {
     pub replica: u64,
     /// The silence after which the side resets flows that have another place.
     pub reset_after: Duration,
+    /// Whether the side makes and checks [promises](crate::promise).
+    pub promises: bool,
 }
 
 /// What the caller has to do.
@@ -198,6 +200,7 @@ impl Control {
             reversible: own.reversible,
             replica: own.replica,
             reset_after_ms: milliseconds(own.reset_after),
+            promises: own.promises,
         };
 
         let control = Self {
@@ -287,6 +290,7 @@ impl Control {
                 reversible: hello.reversible,
                 replica: hello.replica,
                 reset_after: Duration::from_millis(hello.reset_after_ms),
+                promises: hello.promises,
             },
         })
     }
@@ -313,7 +317,7 @@ impl Control {
     }
 }
 
-fn milliseconds(time: Duration) -> u64 {
+pub(crate) fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -342,6 +346,7 @@ mod tests {
             reversible: true,
             replica: 7,
             reset_after: Duration::from_secs(5),
+            promises: true,
         }
     }
 
@@ -371,6 +376,7 @@ mod tests {
             reversible: true,
             replica: 7,
             reset_after_ms: 5_000,
+            promises: true,
         };
         type Break = fn(&mut v1::Hello);
         let table: [(Break, &str); 5] = [

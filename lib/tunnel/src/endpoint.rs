@@ -154,6 +154,7 @@ struct Inner {
     by_cluster: ConnectionLimit<ClusterId>,
     next_id: AtomicU64,
     draining: AtomicBool,
+    stops_at: Arc<OnceLock<Instant>>,
     /// TCP connections before their hello.
     pending: PendingConnections<IpAddr>,
     /// QUIC connections before their hello. quinn keeps a connection for a while after its end, so an old one
@@ -267,6 +268,7 @@ impl Endpoint {
     /// Accepts no new tunnels and flows, asks all peers to stop using the tunnels, and resets the remaining
     /// flows at the deadline.
     pub async fn drain(&self, deadline: Instant) -> DrainSummary {
+        self.announce_stop(deadline);
         self.inner.draining.store(true, Ordering::Release);
         self.inner.accepting.cancel();
         if let Some(quic) = self.inner.quic.get() {
@@ -307,6 +309,15 @@ impl Endpoint {
         DrainSummary {
             ended: before.saturating_sub(reset),
             reset,
+        }
+    }
+
+    /// This process resets its flows at `deadline`, so they promise nothing beyond it. A sidecar's clients end with it. So a slow server
+    /// still gets the bytes of those that have sent everything. Only the first call has an effect.
+    pub fn announce_stop(&self, deadline: Instant) {
+        self.inner.stops_at.get_or_init(|| deadline);
+        for tunnel in self.tunnels() {
+            tunnel.state().signals.request_tick();
         }
     }
 
@@ -394,7 +405,9 @@ impl Inner {
                 // 0.7 takes 0 for a process that does not name itself.
                 replica: seams.entropy.rng().random_range(1..=u64::MAX),
                 reset_after,
+                promises: true,
             },
+            stops_at: Arc::default(),
             limits,
             profile,
             metrics,
@@ -484,6 +497,7 @@ impl Inner {
             reversible: self.own.reversible,
             cluster: self.own.cluster.clone(),
             reset_after: self.own.reset_after,
+            stops_at: Arc::clone(&self.stops_at),
             budget: Arc::clone(&self.budget),
             limits: self.limits,
             profile: self.profile,

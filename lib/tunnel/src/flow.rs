@@ -1,6 +1,8 @@
 //! One flow of a tunnel: a forwarded TCP connection.
 
 mod abort;
+mod gate;
+mod settle;
 mod stream;
 
 use std::io::{self, IoSlice};
@@ -13,7 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use crate::flow_table::{FlowState, PathChange, Side};
+pub(crate) use self::gate::Gated;
+use crate::flow_table::{FlowState, Neighbour, PathChange, Side};
 use crate::metrics::{Direction, ResetReason};
 use crate::shell::halves::Stream;
 use crate::shell::halves::{RecvHalf, SendHalf};
@@ -118,7 +121,8 @@ impl AsyncWrite for Flow {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.send.finish())
+        let Self { send, guard, .. } = &mut *self;
+        Poll::Ready(guard.finish(send))
     }
 }
 
@@ -159,6 +163,10 @@ impl FlowPath {
     /// Tells the opener that the flow waits for a further tunnel, so that it does not try elsewhere yet.
     pub fn announce_delay(&self) {
         self.send(PathChange::Delay);
+    }
+
+    pub(crate) fn state(&self) -> &FlowState {
+        &self.state
     }
 
     fn send(&self, change: PathChange) {
@@ -241,6 +249,7 @@ impl FlowGuard {
         if credit > 0 {
             self.give_credit(credit);
         }
+        tunnel.table.report_delivery(&self.state);
     }
 
     pub(crate) fn give_credit(&self, bytes: u32) {
@@ -253,6 +262,7 @@ impl FlowGuard {
         // Only the opener of a flow can go elsewhere.
         if self.count.direction == Direction::Outbound {
             self.tunnel().signals.on_question();
+            self.tunnel().table.renew(&self.state);
         }
 
         self.state.sent.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -262,19 +272,37 @@ impl FlowGuard {
             .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
+    /// Ends the direction `send` of this flow. Further calls do nothing.
+    pub(crate) fn finish(&self, send: &mut SendHalf) -> io::Result<()> {
+        if !send.is_finished() {
+            send.finish()?;
+            self.tunnel().table.on_sent_end(&self.state);
+        }
+        Ok(())
+    }
+
     /// Counts a reset by this side, and returns its error.
     pub(crate) fn reset(&self, reason: ResetReason) -> io::Error {
         self.tunnel().reset_flow(&self.state, reason);
         reason.into()
     }
 
-    /// Tells the opener of `client` what happens to the way of this flow.
-    pub(crate) fn report_path_to(&self, client: &Self) {
+    /// This flow carries the bytes of `client` on. It passes the promises of `client` on, and tells its opener what happens to the way.
+    pub(crate) fn continue_from(&self, client: &Self) {
+        client.as_neighbour().link_to(self.as_neighbour());
+
         let client = client.path();
         self.state.set_on_path_change(move |change| client.send(change));
 
         if self.path().is_leaving() {
             self.state.report(PathChange::Leaving);
+        }
+    }
+
+    fn as_neighbour(&self) -> Neighbour {
+        Neighbour {
+            table: Arc::clone(&self.tunnel().table),
+            flow: Arc::clone(&self.state),
         }
     }
 }

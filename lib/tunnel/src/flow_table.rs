@@ -1,7 +1,9 @@
-//! The open flows of one tunnel: their credit, and what ends them from outside.
+//! The open flows of one tunnel: their credit, their promises, and what ends them from outside.
 //!
 //! Credit travels on the control stream, so the streams of flows carry nothing but payload. Both sides name a
 //! flow by the number of its stream.
+
+mod promises;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -16,12 +18,15 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tombolo_wire::v1;
 
+pub(crate) use self::promises::Neighbour;
+use self::promises::{Role, TunnelPromises};
 use crate::liveness::{Patience, SilenceCheck};
 use crate::metrics::ResetReason;
+use crate::promise::{Outlook, Promisee};
 use crate::window::{ReceiveWindow, SendCredit};
 
-/// Maximum number of updates in one control message. Each takes less than 32 bytes.
-pub(crate) const UPDATES_MAX: usize = 256;
+/// Maximum number of updates in one control message. Each takes less than 96 bytes.
+pub(crate) const UPDATES_MAX: usize = 80;
 
 /// The `aborted_after` of a flow whose stream has been reset.
 const DROPPED: u64 = u64::MAX;
@@ -30,11 +35,12 @@ const DROPPED: u64 = u64::MAX;
 pub(crate) type Alternative = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The flows of a tunnel by the number of their stream.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct FlowTable {
     flows: Mutex<HashMap<u64, Arc<FlowState>>>,
     outbox: Mutex<Outbox>,
     has_updates: Notify,
+    promises: Mutex<TunnelPromises>,
 }
 
 /// What waits for the control stream. A flow has one entry, and a peer that does not read gets no new credit
@@ -43,15 +49,29 @@ pub(crate) struct FlowTable {
 struct Outbox {
     updates: HashMap<u64, v1::FlowUpdate>,
     reclaim: bool,
+    /// Whether a message is due although it has nothing but the clock.
+    tells_clock: bool,
 }
 
 impl FlowTable {
+    /// This side has sent its hello at `epoch`. There is no `outlook` if the peer checks no promises.
+    pub(crate) fn new(epoch: Instant, outlook: Option<Outlook>) -> Self {
+        Self {
+            flows: Mutex::default(),
+            outbox: Mutex::default(),
+            has_updates: Notify::new(),
+            promises: Mutex::new(TunnelPromises::new(epoch, outlook)),
+        }
+    }
+
     pub(crate) fn insert(&self, id: u64) -> Arc<FlowState> {
         let state = Arc::new(FlowState {
             id,
             is_path_silent: AtomicBool::new(false),
             is_path_leaving: AtomicBool::new(false),
             sent: AtomicU64::new(0),
+            delivery_wanted: AtomicU64::new(0),
+            role: Mutex::default(),
             mutable: Mutex::default(),
         });
         self.flows.lock().insert(id, Arc::clone(&state));
@@ -60,8 +80,11 @@ impl FlowTable {
 
     /// Forgets a flow and frees its window.
     pub(crate) fn remove(&self, state: &FlowState) {
-        self.flows.lock().remove(&state.id);
         let last = std::mem::take(&mut *state.mutable.lock());
+        let is_whole = last.window.is_none() && !last.is_aborted && !last.is_given_up();
+
+        self.end_promises(state, is_whole);
+        self.flows.lock().remove(&state.id);
 
         // A peer that waits for credit, or after its abort, does not touch its stream. So it would not learn
         // of the reset.
@@ -119,16 +142,28 @@ impl FlowTable {
     fn take_updates(&self) -> Option<v1::FlowUpdates> {
         let mut outbox = self.outbox.lock();
         let reclaim = std::mem::take(&mut outbox.reclaim);
+        let tells_clock = std::mem::take(&mut outbox.tells_clock);
         let taken = outbox.updates.extract_if(|_, _| true).take(UPDATES_MAX);
         let updates: Vec<_> = taken.map(|(_, update)| update).collect();
+        drop(outbox);
 
-        (reclaim || !updates.is_empty()).then_some(v1::FlowUpdates { updates, reclaim })
+        (reclaim || tells_clock || !updates.is_empty()).then(|| v1::FlowUpdates {
+            updates,
+            reclaim,
+            clock_ms: self.promises.lock().tell_clock(Instant::now()),
+        })
     }
 
-    /// Applies a message of the peer. Of the updates of flows that have ended, only an abort is answered.
+    /// Applies a message of the peer. Of the updates of flows that have ended, only an abort and a question are answered.
     pub(crate) fn receive(&self, message: &v1::FlowUpdates) {
+        self.promises
+            .lock()
+            .on_peer_clock(message.clock_ms, Instant::now());
+
         for update in &message.updates {
             let state = self.flows.lock().get(&update.flow).cloned();
+            self.receive_promises(state.as_deref(), update);
+
             match state {
                 Some(state) => state.apply(update),
                 // The peer keeps an aborted flow until this side gives it up.
@@ -162,6 +197,9 @@ pub(crate) struct FlowState {
     is_path_leaving: AtomicBool,
     /// Payload to the peer.
     pub(crate) sent: AtomicU64,
+    /// The peer wants to know when the server has got so many bytes. 0 if it does not.
+    delivery_wanted: AtomicU64,
+    role: Mutex<Role>,
     mutable: Mutex<Mutable>,
 }
 
@@ -361,6 +399,8 @@ impl FlowState {
 
     /// Lets the reader and the writer fail. Unless the flow had ended, `count` runs before they can notice.
     pub(crate) fn reset(&self, reason: ResetReason, count: impl FnOnce()) {
+        self.change_promisee(Promisee::on_reset);
+
         let mut mutable = self.mutable.lock();
         if mutable.reset.is_none() && !mutable.is_aborted {
             count();
@@ -493,20 +533,21 @@ mod tests {
 
     #[test]
     fn the_abort_of_a_flow_that_has_ended_is_answered_once() {
-        let table = FlowTable::default();
+        let table = FlowTable::new(Instant::now(), None);
         let abort = |sent| v1::FlowUpdates {
             updates: vec![v1::FlowUpdate {
                 flow: 4,
                 aborted_after: Some(sent),
                 ..v1::FlowUpdate::default()
             }],
-            reclaim: false,
+            ..v1::FlowUpdates::default()
         };
+        let answer = || Some(table.take_updates()?.updates);
 
         table.receive(&abort(100));
-        assert_eq!(table.take_updates(), Some(abort(DROPPED)));
+        assert_eq!(answer(), Some(abort(DROPPED).updates));
 
         table.receive(&abort(DROPPED));
-        assert_eq!(table.take_updates(), None);
+        assert_eq!(answer(), None);
     }
 }

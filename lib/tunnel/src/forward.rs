@@ -2,7 +2,7 @@
 //!
 //! The end of one direction (FIN) is forwarded and leaves the other direction open. An error or reset on
 //! either side resets both, so that truncated data never looks complete. The data before a reset is forwarded
-//! first, as in TCP.
+//! first, as in TCP. A server gets data only under a [promise](crate::promise).
 
 mod local;
 
@@ -18,7 +18,7 @@ use tombolo_daemon::relay::{Event, Party};
 use tombolo_daemon::seam::net::Stream;
 
 use self::local::LocalConnection;
-use crate::flow::{Flow, FlowGuard};
+use crate::flow::{Flow, FlowGuard, Gated};
 use crate::flow_table::Side;
 use crate::metrics::{ResetReason, Transport};
 use crate::pieces::Pieces;
@@ -93,7 +93,7 @@ pub async fn relay(
     mut flow: Box<Flow>,
     observe: impl Fn(Party, Event<'_>) + Send + Sync,
 ) -> ForwardEnd {
-    flow.guard.report_path_to(&client.guard);
+    flow.guard.continue_from(&client.guard);
 
     let client_ended = SetOnce::new();
     let flow_ended = SetOnce::new();
@@ -159,9 +159,11 @@ async fn copy_to_tunnel(
 /// From the tunnel to the local side.
 async fn copy_from_tunnel(
     from: &mut Receiver<'_>,
-    mut to: &LocalConnection,
+    local: &LocalConnection,
     observe: impl Fn(Event<'_>),
 ) -> Result<(), ForwardEnd> {
+    let mut to = Gated::new(local, from.guard.path());
+
     let written = loop {
         let Some(piece) = from.next().await? else {
             observe(Event::End);
@@ -186,10 +188,14 @@ async fn copy_from_tunnel(
         from.guard.on_read(piece.len());
     };
 
-    if written.is_err() {
-        to.after_failed_write().await;
+    match written {
+        Ok(()) => Ok(()),
+        Err(error) if to.has_refused() => Err((from.blame)(error.to_string())),
+        Err(error) => {
+            local.after_failed_write().await;
+            Err(blame_local(error))
+        }
     }
-    written.map_err(blame_local)
 }
 
 /// From one tunnel into another.
@@ -294,8 +300,8 @@ impl Sender<'_> {
     }
 
     fn finish(&mut self) -> Result<(), ForwardEnd> {
-        self.send
-            .finish()
+        self.guard
+            .finish(self.send)
             .map_err(|error| (self.blame)(error.to_string()))
     }
 

@@ -15,6 +15,9 @@ use tombolo_wire::{convert, v1};
 /// longer frame is refused without reading it.
 pub const HEADER_MAX: usize = 4 * 1024;
 
+/// Most [`FlowHeader::places`] in a header. They take up to 1 KiB. Further ones are left out, which only causes fewer resets.
+const PLACES_MAX: usize = 16;
+
 /// The header of a flow; the same on both transports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlowHeader {
@@ -38,6 +41,8 @@ pub struct FlowHeader {
     pub payload: Payload,
     /// The exporting cluster, if the receiving gateway must forward the flow to it.
     pub cluster: Option<ClusterId>,
+    /// For that gateway: the clusters within which a policy keeps the caller's calls. None if they may go to any.
+    pub places: Option<Arc<[ClusterId]>>,
     /// The ClientHello with which a sidecar offers mTLS to the sidecar of the endpoint.
     pub client_hello: Option<Bytes>,
     /// The pod at the address of the client, if a gateway speaks for a client without a sidecar.
@@ -173,6 +178,7 @@ impl FlowHeader {
     #[must_use]
     pub fn to_wire(&self) -> v1::FlowHeader {
         let protocol = v1::Protocol::from(self.protocol);
+        let places = self.places.as_deref().unwrap_or_default().iter();
 
         v1::FlowHeader {
             service: Some(v1::ServiceKey::from(&self.service)),
@@ -192,7 +198,9 @@ impl FlowHeader {
             pod_pending: self.pod == ClientPod::Pending,
             client_hello: self.client_hello.clone().unwrap_or_default(),
             cluster: self.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
+            places: places.take(PLACES_MAX).map(ToString::to_string).collect(),
             window: 0,
+            promise_until_ms: None,
         }
     }
 
@@ -239,6 +247,9 @@ impl FlowHeader {
             "" => None,
             text => Some(ClusterId::parse(text).map_err(|error| field("cluster", error))?),
         };
+        let places: Result<Arc<[_]>, _> = wire.places.iter().map(|text| ClusterId::parse(text)).collect();
+        let places = places.map_err(|error| field("places", error))?;
+
         let pod = match ClientPod::parse(&wire.pod, &source).map_err(|error| field("pod", error))? {
             ClientPod::Unnamed if wire.pod_pending => ClientPod::Pending,
             pod => pod,
@@ -257,6 +268,7 @@ impl FlowHeader {
             payload: Payload::from_wire(wire.payload()),
             client_hello: Some(wire.client_hello.clone()).filter(|hello| !hello.is_empty()),
             cluster,
+            places: Some(places).filter(|places| !places.is_empty()),
         })
     }
 }
@@ -295,6 +307,7 @@ mod tests {
             client_hello: Some(Bytes::from_static(b"hello")),
             pod: ClientPod::Unnamed,
             cluster: Some(ClusterId::parse("east").unwrap()),
+            places: Some([ClusterId::parse("east").unwrap()].into()),
         }
     }
 
@@ -306,6 +319,7 @@ mod tests {
             is_http1: false,
             client_hello: None,
             cluster: None,
+            places: None,
             protocol: Protocol::Udp,
             ..header()
         };

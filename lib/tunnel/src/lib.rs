@@ -16,6 +16,7 @@
 //! limits, metrics                  what a peer may use, and what it has used
 //! window, pace, pieces             flow control, and the sizes of writes and reads
 //! loss                             when a tunnel changes to BBR
+//! promise                          until when the bytes of a flow may reach its server
 //! liveness, udp_idle               when silence ends a tunnel or a flow
 //! control, header, reply, capsule  the messages
 //! when_woken                       skips needless polls
@@ -63,6 +64,7 @@ pub mod metrics;
 pub mod monitor;
 mod pace;
 pub mod pieces;
+pub mod promise;
 pub mod reply;
 mod shell;
 mod signals;

@@ -12,7 +12,7 @@
 //! | anything else | the tunnel | 2 minutes |
 //!
 //! A silence begins with a ping ([`crate::monitor`]). Answers and payload end it.
-//! Time in which this process did not run does not count.
+//! Time in which this process did not run does not count. A reset also waits for the end of the flow's [promise](crate::promise).
 
 use std::time::Duration;
 
@@ -199,6 +199,21 @@ impl Liveness {
             return Some(Loss::Silent);
         }
 
+        let is_overdue = self.tunnel_silence >= self.tunnel_silence_max(rtt);
+        (self.hears_cluster() && is_overdue).then_some(Loss::PathLost)
+    }
+
+    /// The time from the last tick in which silence resets no flow, whatever happens. Only a peer that is gone ends flows earlier.
+    #[must_use]
+    pub fn earliest_reset(&self, rtt: Duration) -> Duration {
+        let of_flows = self.timing.reset_after.saturating_sub(self.replica_silence);
+        let of_tunnel = self.tunnel_silence_max(rtt).saturating_sub(self.tunnel_silence);
+
+        of_flows.min(of_tunnel)
+    }
+
+    /// The silence after which the tunnel is lost if its cluster answers in others.
+    fn tunnel_silence_max(&self, rtt: Duration) -> Duration {
         let hears_replica = self.replica_silence < self.timing.reset_after;
         let patience = match hears_replica && self.timing.reports_breaks {
             true => SILENCE_MAX,
@@ -207,9 +222,7 @@ impl Liveness {
 
         // The pause between retransmissions has doubled during the gap, so the next one may take as long
         // again.
-        let is_overdue = self.tunnel_silence >= 2 * self.gap + patience;
-
-        (self.hears_cluster() && is_overdue).then_some(Loss::PathLost)
+        2 * self.gap + patience
     }
 
     fn threshold(&self) -> Duration {
@@ -396,6 +409,29 @@ mod tests {
         check(false, &[(refusal, 1), (CLUSTER, 20)], Some((10, Loss::PeerGone)));
         check(false, &[(refusal, 5), (REPLICA, 1), (NOTHING, 100)], None);
         check(false, &[(NOTHING, 70), (refusal, 1), (NOTHING, 100)], None);
+    }
+
+    #[test]
+    fn the_earliest_reset_follows_the_silence_that_can_end_a_flow() {
+        // (TCP, the signs of 3 s, the seconds that are left)
+        let table = [
+            (false, TUNNEL, 5),
+            (false, NOTHING, 2),
+            (false, CLUSTER, 2),
+            (false, REPLICA, 2),
+            (true, NOTHING, 2),
+            (true, REPLICA, 5),
+        ];
+        for (is_tcp, signs, expected) in table {
+            let start = Instant::now();
+            let mut liveness = liveness(is_tcp, start);
+            for tick in 1..=30 {
+                liveness.tick(signs, start + tick * TICK);
+            }
+
+            let expected = Duration::from_secs(expected);
+            assert_eq!(liveness.earliest_reset(RTT), expected, "{is_tcp} {signs:?}");
+        }
     }
 
     #[test]

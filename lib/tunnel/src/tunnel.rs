@@ -13,9 +13,8 @@ use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_trust::SpiffeId;
 
 use crate::control::{Demand, Kind};
-use crate::health::{Fitness, Health};
+use crate::health::Health;
 use crate::limits::CONTROL_QUEUE;
-use crate::liveness::SILENCE_MAX;
 use crate::loss::LOSS_REPORTED_FOR;
 use crate::metrics::{Direction, ResetReason, Transport};
 use crate::monitor::Cadence;
@@ -67,15 +66,13 @@ impl Tunnel {
             control,
             send,
             recv,
-            peer: peer_hello,
-            took,
+            greeting,
         } = greeted;
         let (control_sender, commands) = mpsc::channel(CONTROL_QUEUE);
 
         let state = TunnelState::new(
             authenticated,
-            peer_hello,
-            took,
+            greeting,
             control_sender,
             context,
             current_generation,
@@ -166,7 +163,7 @@ impl Tunnel {
     pub async fn until_silent(&self) {
         let mut health = self.0.health.subscribe();
         // `self` holds the sender, so this cannot fail.
-        drop(health.wait_for(|health| health.fitness == Fitness::Silent).await);
+        drop(health.wait_for(|health| health.is_silent()).await);
     }
 
     /// Whether the tunnel carries so much that a new flow may have to wait.
@@ -210,19 +207,6 @@ impl Tunnel {
     #[must_use]
     pub fn peer_demand(&self) -> Demand {
         *self.0.peer_demand.lock()
-    }
-
-    /// The silence after which flows with another place are reset. A sidecar follows the gateways of its
-    /// cluster.
-    fn reset_after(&self) -> Duration {
-        let context = &self.0.context;
-        let follows_peer = !context.reversible && *self.cluster() == context.cluster;
-        let wanted = match follows_peer {
-            true => self.0.peer_hello.reset_after,
-            false => context.reset_after,
-        };
-
-        wanted.min(SILENCE_MAX)
     }
 
     /// Whether the peer is a gateway or a sidecar.

@@ -1,7 +1,7 @@
 //! The state of one tunnel. Its handles, its task and its flows share it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,9 +17,11 @@ use tombolo_trust::SpiffeId;
 use crate::control::{Demand, Hello, Kind};
 use crate::datagrams::{Backlog, Datagrams};
 use crate::flow_table::{FlowState, FlowTable};
-use crate::health::{Fitness, Health};
+use crate::health::Health;
 use crate::limits::{EVENT_QUEUE, FIRST_FLOWS, FLOWS_PER_SIDECAR, Limits, MANY_FLOWS};
+use crate::liveness::SILENCE_MAX;
 use crate::metrics::{Direction, Metrics, ResetReason};
+use crate::promise::{Outlook, PeerClock};
 use crate::shell::carrier::Carrier;
 use crate::shell::cut::NamedAddress;
 use crate::signals::Signals;
@@ -63,12 +65,24 @@ pub(crate) struct TunnelContext {
     pub(crate) reversible: bool,
     pub(crate) cluster: ClusterId,
     pub(crate) reset_after: Duration,
+    /// When the process resets its flows, because it stops.
+    pub(crate) stops_at: Arc<OnceLock<Instant>>,
     pub(crate) budget: Arc<Budget>,
     pub(crate) limits: Limits,
     pub(crate) profile: LinkProfile,
     pub(crate) metrics: Metrics,
     pub(crate) seams: Seams,
     pub(crate) tasks: TaskTracker,
+}
+
+/// The hellos of a tunnel.
+#[derive(Debug)]
+pub(crate) struct Greeting {
+    pub(crate) peer: Hello,
+    /// When this side sent its hello.
+    pub(crate) sent_at: Instant,
+    /// When that of the peer arrived.
+    pub(crate) heard_at: Instant,
 }
 
 /// A connection whose peer is authenticated.
@@ -93,7 +107,9 @@ pub(crate) struct TunnelState {
     pub(crate) peer: SpiffeId,
     pub(crate) cluster: ClusterId,
     pub(crate) peer_hello: Hello,
-    pub(crate) table: FlowTable,
+    /// The silence after which flows with another place are reset.
+    pub(crate) reset_after: Duration,
+    pub(crate) table: Arc<FlowTable>,
     pub(crate) traffic: PayloadCounts,
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) generation: u64,
@@ -142,11 +158,10 @@ pub(crate) enum Command {
 }
 
 impl TunnelState {
-    /// The state of a tunnel that has just opened. `hello_time` is how long the hellos took.
+    /// The state of a tunnel that has just opened.
     pub(crate) fn new(
         authenticated: PeerConnection,
-        peer_hello: Hello,
-        hello_time: Duration,
+        greeting: Greeting,
         control: mpsc::Sender<Command>,
         context: TunnelContext,
         current_generation: watch::Receiver<u64>,
@@ -162,6 +177,23 @@ impl TunnelState {
             named,
         } = authenticated;
 
+        let peer_hello = greeting.peer;
+
+        // A sidecar follows the gateways of its cluster.
+        let follows_peer = !context.reversible && cluster == context.cluster;
+        let reset_after = if follows_peer {
+            peer_hello.reset_after
+        } else {
+            context.reset_after
+        }
+        .min(SILENCE_MAX);
+        let outlook = peer_hello.promises.then(|| Outlook {
+            clock: PeerClock::new(greeting.heard_at),
+            reset_after,
+            earliest_reset: None,
+            stops_at: None,
+        });
+
         let metrics = context.metrics.clone();
         carrier.allow_flows(allowed_flows(&context.limits, peer_hello.kind).min(FIRST_FLOWS));
         metrics.tunnel_opened(carrier.transport(), direction);
@@ -173,7 +205,8 @@ impl TunnelState {
             peer,
             cluster,
             peer_hello,
-            table: FlowTable::default(),
+            reset_after,
+            table: Arc::new(FlowTable::new(greeting.sent_at, outlook)),
             traffic: PayloadCounts::default(),
             chain,
             generation,
@@ -193,7 +226,7 @@ impl TunnelState {
             peer_idle: watch::Sender::new(false),
             control,
             rtt_min_micros: AtomicU64::new(match direction {
-                Direction::Outbound => micros(hello_time),
+                Direction::Outbound => micros(greeting.heard_at - greeting.sent_at),
                 Direction::Inbound => u64::MAX,
             }),
             events: broadcast::Sender::new(EVENT_QUEUE),
@@ -231,7 +264,7 @@ impl TunnelState {
     }
 
     pub(crate) fn is_silent(&self) -> bool {
-        self.health.borrow().fitness == Fitness::Silent
+        self.health.borrow().is_silent()
     }
 
     /// The round trip without queues. Zero until it is known.

@@ -2,9 +2,12 @@
 //!
 //! Clients in `home` call a [`store`] that `west` and `north` share. A seed chooses their requests, and the failures that they
 //! meet. Each request has a number, so the store can count how often it has processed it. The [`client`]s never repeat one.
+//! [`order`] checks that a write which has failed undoes no later one.
 
 mod client;
 mod limit;
+mod link;
+mod order;
 mod store;
 
 use std::fs;
@@ -65,8 +68,7 @@ struct Pause(Pid);
 
 #[test]
 fn a_store_processes_no_write_twice_and_no_read_more_than_twice() {
-    let seed =
-        std::env::var("TOMBOLO_SEED").map_or(SEED, |text| text.parse().expect("TOMBOLO_SEED is a number"));
+    let seed = seed();
     let mut rng = StdRng::seed_from_u64(seed);
     let mut stage = Stage::start(&mut rng);
 
@@ -97,17 +99,24 @@ fn a_store_processes_no_write_twice_and_no_read_more_than_twice() {
     assert!(stage.store.has_repeated_a_read(), "no failure has met a request");
 }
 
+fn seed() -> u64 {
+    std::env::var("TOMBOLO_SEED").map_or(SEED, |text| text.parse().expect("TOMBOLO_SEED is a number"))
+}
+
 impl Stage {
     fn start(rng: &mut StdRng) -> Self {
         let mut stage = Self::without_clients();
-
         for address in stage.addresses() {
-            for version in [Version::Http1, Version::Http1, Version::Http2] {
-                let client = Client::start(&stage.runtime, address, version, rng.random());
-                stage.clients.push(client);
-            }
+            stage.add_clients(address, rng);
         }
         stage
+    }
+
+    fn add_clients(&mut self, address: SocketAddr, rng: &mut StdRng) {
+        for version in [Version::Http1, Version::Http1, Version::Http2] {
+            let client = Client::start(&self.runtime, address, version, rng.random());
+            self.clients.push(client);
+        }
     }
 
     /// The ways from `home`: through two gateways, from a sidecar to a gateway, and between two sidecars.
@@ -118,8 +127,12 @@ impl Stage {
     }
 
     fn without_clients() -> Self {
-        let clusterset = start_clusterset();
         let runtime = Runtime::new().expect("the runtime starts");
+        Self::on(configured(|_| String::new()), runtime)
+    }
+
+    fn on(mut clusterset: Clusterset, runtime: Runtime) -> Self {
+        start(&mut clusterset);
         let store = Arc::new(Store::default());
 
         let mut pods = Vec::new();
@@ -142,11 +155,11 @@ impl Stage {
     fn play(&mut self, failure: Failure, cluster: &str) {
         match failure {
             Failure::Gap => {
-                let _pause = self.pause_gateway(cluster);
+                let _pause = self.pause(cluster, "gateway");
                 eventually(HANG_LIMIT, "the link is not up", || !self.is_up(cluster));
             }
             Failure::Loss => {
-                let _pause = self.pause_gateway(cluster);
+                let _pause = self.pause(cluster, "gateway");
                 self.until_all_are_served(|server| server != cluster);
             }
             Failure::ClosingServers => {
@@ -179,11 +192,11 @@ impl Stage {
         eventually(HANG_LIMIT, "the link is up", || self.is_up(cluster));
     }
 
-    fn pause_gateway(&self, cluster: &str) -> Pause {
-        let (pid, _) = within(HANG_LIMIT, "the gateway runs", || {
-            self.clusterset.pid(cluster, "gateway").ok_or(cluster)
+    fn pause(&self, cluster: &str, role: &str) -> Pause {
+        let (pid, _) = within(HANG_LIMIT, "the process runs", || {
+            self.clusterset.pid(cluster, role).ok_or(cluster)
         });
-        kill(pid, Signal::SIGSTOP).expect("the gateway pauses");
+        kill(pid, Signal::SIGSTOP).expect("the process pauses");
         Pause(pid)
     }
 
@@ -235,13 +248,14 @@ impl Stage {
 impl Drop for Pause {
     fn drop(&mut self) {
         if let Err(error) = kill(self.0, Signal::SIGCONT) {
-            eprintln!("the gateway cannot go on: {error}");
+            eprintln!("the process cannot go on: {error}");
         }
     }
 }
 
-fn start_clusterset() -> Clusterset {
-    let mut clusterset = Clusterset::relocated();
+/// `options` returns further keys for the gateway of a cluster, each after a comma.
+fn configured(options: impl Fn((&str, u8)) -> String) -> Clusterset {
+    let clusterset = Clusterset::relocated();
     fs::remove_dir_all(clusterset.clusters()).expect("the demo is removed");
 
     for (cluster, net) in EXPORTERS.into_iter().chain([HOME]) {
@@ -249,19 +263,22 @@ fn start_clusterset() -> Clusterset {
         fs::create_dir_all(folder.join("manifests")).expect("the folder is created");
         fs::write(
             folder.join("cluster.toml"),
-            clusterset.relocate(&configuration(cluster, net)),
+            clusterset.relocate(&configuration(cluster, net, &options((cluster, net)))),
         )
         .expect("written");
     }
+    clusterset
+}
+
+fn start(clusterset: &mut Clusterset) {
     clusterset.up_with(&[ONE_BROKER]);
 
     // Only now, because `up` starts sample backends for the endpoints that it finds.
     let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "shop" } });
     clusterset.apply(HOME.0, "shop", &namespace.to_string());
     for (cluster, _) in EXPORTERS {
-        export_all(&clusterset, cluster, &json!({}));
+        export_all(clusterset, cluster, &json!({}));
     }
-    clusterset
 }
 
 /// Exports all services of `cluster` with these `annotations`.
@@ -279,11 +296,11 @@ fn net_of(cluster: &str) -> u8 {
     exporter.expect("the cluster exports the store").1
 }
 
-fn configuration(cluster: &str, net: u8) -> String {
+fn configuration(cluster: &str, net: u8, options: &str) -> String {
     let mut text = format!(
         r#"cluster = "{cluster}"
         agent = {{ manifests = "manifests", vip_range = "127.{net}.64.0/20", admin = "127.{net}.0.1:7412" }}
-        gateway = {{ listen = "127.{net}.0.2:7443", admin = "127.{net}.0.2:7422", reset_after_seconds = 3 }}
+        gateway = {{ listen = "127.{net}.0.2:7443", admin = "127.{net}.0.2:7422", reset_after_seconds = 3{options} }}
         dns = {{ listen = "127.{net}.0.10:5353", admin = "127.{net}.0.10:7432" }}
         [sidecar]
         namespace = "shop"

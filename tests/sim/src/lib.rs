@@ -6,6 +6,7 @@
 //! - [`broker`] (with [`publishing`], [`watching`]), [`agent`], [`gateway`] (with [`tunnels`]): the processes, around the
 //!   product's code.
 //! - [`requests`]: HTTP requests under random policies, in runs of their own.
+//! - [`late_writes`]: one flow through proxies that pause and links that fail, in runs of its own.
 //! - [`history`], [`invariants`]: the committed states, and the checks. [`mutant`]: intentional bugs. [`trace`]: the
 //!   recorded decisions.
 //!
@@ -20,6 +21,7 @@ pub mod fixture;
 pub mod gateway;
 pub mod history;
 pub mod invariants;
+pub mod late_writes;
 pub mod mutant;
 pub mod net;
 pub mod operator;

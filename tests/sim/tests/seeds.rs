@@ -5,13 +5,16 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tombolo_sim::{Mutant, Report, run};
+use tombolo_sim::{Mutant, Report, late_writes, run};
 
 /// Default number of seeds of the whole clusterset. Each takes about two seconds in the dev profile.
 const SEEDS: u64 = 8;
 
 /// Default number of seeds of requests, which are cheaper.
 const REQUEST_SEEDS: u64 = 50;
+
+/// The least number of seeds of late writes.
+const CHAIN_SEEDS: u64 = 500;
 
 /// Each run of the floors covers eight minutes, so there is one for so many other seeds.
 const SEEDS_PER_FLOOR_RUN: u64 = 50;
@@ -108,6 +111,30 @@ fn requests_follow_their_policies() {
             "too little happened: {total:?}"
         );
     }
+}
+
+#[test]
+fn no_write_reaches_a_server_after_its_reset() {
+    let seeds = match number("TOMBOLO_SIM_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("TOMBOLO_SIM_SEEDS").unwrap_or(0).max(CHAIN_SEEDS),
+    };
+    let run =
+        |seed| late_writes::run(seed, true).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+    let runs = Vec::from_iter(seeds.map(run));
+
+    let whole = runs.iter().filter(|run| !run.is_reset).count();
+    let withholding = runs.iter().filter(|run| run.withheld > 0).count();
+    assert!(
+        runs.len() == 1 || whole.min(withholding) > runs.len() / 20,
+        "too little happened: {whole} flows stay whole, and {withholding} have late writes"
+    );
+}
+
+#[test]
+fn a_proxy_that_checks_no_promise_is_found() {
+    let violation = (0..MUTANT_SEEDS).find_map(|seed| late_writes::run(seed, false).err());
+    assert!(violation.unwrap().contains("a write after the reset"));
 }
 
 /// Only a sweep has the time to try the bug too.

@@ -8,6 +8,7 @@ use tombolo_tunnel::Transport;
 use tombolo_tunnel::control::Demand;
 use tombolo_tunnel::health::{Fitness, Health};
 
+use super::job::Job;
 use super::{TunnelInfo, TunnelStatus};
 
 /// A new tunnel must stay Up so long before it replaces another. A peer at its limit completes the handshake
@@ -19,10 +20,8 @@ pub(super) struct Member {
     pub(super) info: TunnelInfo,
     /// The address that this side has dialled. None if the peer has dialled.
     pub(super) dialled: Option<SocketAddr>,
-    pub(super) is_for_datagrams: bool,
+    pub(super) job: Job,
     pub(super) health: Health,
-    /// Whether this side replaces it.
-    pub(super) is_outdated: bool,
     /// Its flows in both directions.
     pub(super) flows: usize,
     /// What the dialling side was asked for in this tunnel.
@@ -38,7 +37,7 @@ pub(super) struct Rank {
     is_for_datagrams: bool,
     is_inbound: bool,
     is_quic: bool,
-    is_probe: bool,
+    has_probes: bool,
     /// In a gap, new flows wait in a tunnel that is stalled already. The others then work at once afterwards.
     is_intact: bool,
 }
@@ -46,11 +45,14 @@ pub(super) struct Rank {
 impl Member {
     pub(super) fn new(info: TunnelInfo, dialled: Option<SocketAddr>, now: Instant) -> Self {
         Self {
+            job: if info.health.has_probes {
+                Job::Probes
+            } else {
+                Job::Flows
+            },
             health: info.health,
             info,
             dialled,
-            is_for_datagrams: false,
-            is_outdated: false,
             flows: 0,
             demanded: Demand::default(),
             confirm_at: Some(now + CONFIRM_AFTER),
@@ -60,7 +62,7 @@ impl Member {
     pub(super) fn on_status(&mut self, status: TunnelStatus) {
         self.health = status.health;
         self.flows = status.flows;
-        self.is_outdated = self.dialled.is_some() && (status.is_outdated || status.health.is_lost);
+        self.job = self.job.next(status, self.dialled.is_some());
     }
 
     pub(super) fn link(&self) -> Link {
@@ -73,16 +75,11 @@ impl Member {
 
     /// Whether this side has dialled it for TCP flows or for probes, and keeps it.
     pub(super) fn is_current(&self) -> bool {
-        self.dialled.is_some() && !self.is_outdated && !self.is_for_datagrams
-    }
-
-    /// Whether it is kept for probes. A stalled tunnel with flows has them only until its lost packet arrives.
-    pub(super) fn is_for_probes(&self) -> bool {
-        self.health.is_probe && !(self.health.is_stalled && self.flows > 0)
+        self.dialled.is_some() && matches!(self.job, Job::Flows | Job::Probes)
     }
 
     pub(super) fn is_silent(&self) -> bool {
-        self.health.fitness == Fitness::Silent
+        self.health.is_silent()
     }
 
     /// Whether it shows that `address` works.
@@ -97,12 +94,12 @@ impl Member {
 
     pub(super) fn rank(&self) -> Rank {
         Rank {
-            fitness: self.health.fitness,
-            is_for_datagrams: self.is_for_datagrams,
+            fitness: self.health.fitness(),
+            is_for_datagrams: self.job.is_for_datagrams(),
             is_inbound: self.dialled.is_none(),
             is_quic: self.info.transport == Transport::Quic,
-            is_probe: self.health.is_probe,
-            is_intact: !self.health.is_stalled,
+            has_probes: self.health.has_probes,
+            is_intact: !self.health.is_stalled(),
         }
     }
 }

@@ -18,6 +18,7 @@ use tombolo_tunnel::monitor::Cadence;
 use self::datagrams::DatagramTunnel;
 use super::address::Address;
 use super::demand::{HOLD, PeakDemand, Search};
+use super::job::Job;
 use super::member::Member;
 use super::{Action, Dial, LinkSettings, PeerCluster, TunnelId, TunnelInfo, Usage};
 use crate::choice::PoolLimit;
@@ -128,13 +129,15 @@ impl Peer {
             self.search.on_dial_ended(!self.members.values().any(has_replica));
 
             let has_flow_tunnel = self.replicas().contains(&info.replica);
-            if has_flow_tunnel && !info.health.is_probe && self.has_enough(dial.address, now) {
+            if has_flow_tunnel && !info.health.has_probes && self.has_enough(dial.address, now) {
                 return vec![self.retire(info.id, size::NOT_NEEDED)];
             }
         }
 
         let mut member = Member::new(info, Some(dial.address), now);
-        member.is_for_datagrams = dial.is_for_datagrams;
+        if dial.is_for_datagrams {
+            member.job = Job::Datagrams;
+        }
         self.members.insert(member.info.id, member);
         Vec::new()
     }
@@ -333,7 +336,7 @@ impl Peer {
             && self
                 .members
                 .values()
-                .any(|member| member.health.fitness == Fitness::Good)
+                .any(|member| member.health.fitness() == Fitness::Good)
         {
             link.state = LinkState::Up;
             link.rtt = link.rtt.or(self.link.rtt);

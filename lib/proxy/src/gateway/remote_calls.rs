@@ -17,7 +17,7 @@ use tombolo_clusterset::model::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::call::{Direction, Labels};
-use tombolo_tunnel::{Handling, IncomingFlow, Payload, when_woken};
+use tombolo_tunnel::{FlowPath, Handling, IncomingFlow, Payload, when_woken};
 
 use super::requests::IDLE_GRACE;
 use super::{Opened, valid_requests};
@@ -45,6 +45,7 @@ pub(super) enum CountingUnit {
 pub(super) struct ReadFlow {
     stream: Stream,
     version: Version,
+    path: FlowPath,
     pub(super) connected: BackendConnection,
 }
 
@@ -100,6 +101,7 @@ pub(super) async fn open(
         is_nested: false,
         reads_requests: true,
     };
+    let path = flow.path();
     let accepted = flow.accept_with(handling).await;
     let mut stream = Stream::from(Box::new(accepted.map_err(|_| FlowError::abandoned())?));
 
@@ -120,9 +122,13 @@ pub(super) async fn open(
         Spoken::Http(version) => Opened::ReadFlow(Box::new(ReadFlow {
             stream,
             version,
+            path,
             connected,
         })),
-        _ => Opened::Bytes(Client::Connection(stream), route, Some(Box::new(connected))),
+        _ => {
+            connected.backend = connected.backend.gated(&path);
+            Opened::Bytes(Client::Connection(stream), route, Some(Box::new(connected)))
+        }
     })
 }
 
@@ -147,7 +153,7 @@ impl ReadFlow {
 
         let address = attempt.address().unwrap_or(client);
         let pod = Endpoint::at(address, attempt, &process.cluster);
-        let downstream = Downstream::new(Role::Receiver(Arc::new(pod)));
+        let downstream = Downstream::new(Role::Receiver(Arc::new(pod), self.path));
         downstream.offer(backend, process.now());
 
         let handler = RequestHandler {

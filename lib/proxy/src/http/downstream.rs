@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tombolo_tunnel::FlowPath;
 
 use crate::codec::Version;
 use crate::codec::gzip::Compressor;
@@ -71,8 +72,9 @@ pub(crate) enum Role {
     Outbound,
     /// The sidecar of the server. The connections to this application belong to the client alone, and end with its own.
     Inbound(Arc<Endpoint>),
-    /// The gateway of a server without a sidecar. It treats this pod as [`Self::Inbound`] treats its application.
-    Receiver(Arc<Endpoint>),
+    /// The gateway of a server without a sidecar. It treats this pod as [`Self::Inbound`] treats its application. The pod gets
+    /// bytes only under the promises of the client's flow.
+    Receiver(Arc<Endpoint>, FlowPath),
     /// The gateway of a client without a sidecar.
     Gateway(Box<GatewayClient>),
     /// The edge. The client can be anyone, so it gets less time and memory.
@@ -150,7 +152,7 @@ impl Downstream {
     }
 
     pub(crate) fn is_inbound(&self) -> bool {
-        matches!(self.role, Role::Inbound(_) | Role::Receiver(_))
+        matches!(self.role, Role::Inbound(_) | Role::Receiver(..))
     }
 
     /// Calls `work` with the pool in which this client keeps its connections to `endpoint`.
@@ -165,7 +167,7 @@ impl Downstream {
     pub(crate) fn backend_options(&self) -> Http2Options {
         let (follows_server, siblings) = match &self.role {
             Role::Gateway(gateway) => (true, Some(Arc::clone(&gateway.connections))),
-            Role::Inbound(_) | Role::Receiver(_) => (true, None),
+            Role::Inbound(_) | Role::Receiver(..) => (true, None),
             Role::Outbound | Role::Edge(_) => (false, None),
         };
 
@@ -180,7 +182,7 @@ impl Downstream {
     /// The first flow control window of each HTTP/2 response, and of the requests of a near client.
     pub(crate) fn window(&self) -> u32 {
         match self.role {
-            Role::Gateway(_) | Role::Receiver(_) => GATEWAY_WINDOW_OF_STREAM,
+            Role::Gateway(_) | Role::Receiver(..) => GATEWAY_WINDOW_OF_STREAM,
             _ => WINDOW_OF_STREAM,
         }
     }

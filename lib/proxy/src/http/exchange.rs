@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tombolo_observability::call::Cause;
+use tombolo_tunnel::FlowPath;
 
 use self::attempt::Try;
 use self::failure::{Event, FULL, Failure, LOST_HEADER, TryError, UNANSWERED_HEADER, UNPROCESSED_HEADER};
@@ -224,7 +225,7 @@ impl Exchange<'_> {
                     answer.head.headers.set(UNPROCESSED_HEADER, "1");
                 }
                 if matches!(event, Some(Event::Close | Event::IdleClose))
-                    && matches!(session.downstream.role, Role::Receiver(_))
+                    && matches!(session.downstream.role, Role::Receiver(..))
                 {
                     answer.head.headers.set(LOST_HEADER, "1");
                 }
@@ -391,6 +392,13 @@ async fn gone_before_connection(body: &mut Body<'_>, reply: &mut Reply<'_>) -> i
         None => {
             (reader.ended_behind_body().await.err()).unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())
         }
+    }
+}
+
+/// A drain or a drill ends a call along `path`. Resolves when its client may learn that: none of its bytes can arrive later.
+pub(super) async fn settle(path: Option<&FlowPath>) {
+    if let Some(path) = path {
+        Box::pin(path.settle()).await;
     }
 }
 

@@ -16,7 +16,7 @@ use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Gathered, when_woken};
 
 use super::downstream::{Role, Session};
-use super::exchange::{Exchange, NextStep, Tunnel};
+use super::exchange::{Exchange, NextStep, Tunnel, settle};
 use super::reply::Reply;
 use super::{answer, boxed, upgrade};
 use crate::codec::Version;
@@ -180,10 +180,14 @@ async fn relay(handler: &impl Handler, reader: Reader, writer: Writer, tunnel: T
     let _open = placement.as_ref().and_then(|one| upstream.note_connection(one));
     let cluster = placement.as_ref().map(|one| one.cluster.clone());
 
+    let path = backend.terms.retirement.path().cloned();
+
     let (client, from_client) = join(reader, writer);
+    let mut relaying = pin!(upgrade::relay(client, from_client, *backend, refuses_requests));
     tokio::select! {
-        ended = upgrade::relay(client, from_client, *backend, refuses_requests) => ended,
+        ended = &mut relaying => ended,
         closure = upstream.until_closure(|| placement, || None) => {
+            settle(path.as_ref()).await;
             cluster.inspect(|cluster| upstream.telemetry.note_reset(cluster));
             Err(io::Error::new(io::ErrorKind::ConnectionAborted, closure))
         }
@@ -245,7 +249,7 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     let settings = match &session.downstream.role {
         Role::Edge(_) => settings::public_server(),
         // The callers of other clusters are far, so an upload needs a large window.
-        Role::Receiver(_) => settings::server(settings::WINDOW_OF_STREAM, streams_max),
+        Role::Receiver(..) => settings::server(settings::WINDOW_OF_STREAM, streams_max),
         Role::Gateway(_) | Role::Outbound | Role::Inbound(_) => settings::server(window, streams_max),
     };
 

@@ -254,7 +254,7 @@ impl Listeners {
 fn explain(ListenAddress { address, protocol }: ListenAddress, error: &io::Error) -> String {
     let reason = match error.kind() {
         io::ErrorKind::AddrInUse => {
-            "address already in use by another process, maybe one that listens on all addresses, and that process gets the calls; let it listen on one address only"
+            "address already in use by another process, maybe one that listens on all addresses, so DNS does not name this address; let it listen on one address only"
         }
         io::ErrorKind::PermissionDenied if address.port() < FREE_PORTS => {
             "permission denied; to use ports below 1024, start Tombolo with the capability CAP_NET_BIND_SERVICE, or lower the sysctl net.ipv4.ip_unprivileged_port_start"

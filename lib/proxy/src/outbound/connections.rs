@@ -68,6 +68,7 @@ impl Outbound {
             .balance(&port, backend.subset.as_deref(), self.affinity(client));
         Ok(Some(Box::new(Route {
             subset: backend.subset.clone(),
+            places: port.places(backend.subset.as_deref()),
             ..Route::new(Callee::Service(port.id.clone()), client, attempts)
         })))
     }

@@ -29,7 +29,7 @@ use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::policy::{is_adaptive, races_clusters};
 use tombolo_clusterset::{ClusterId, Link, LinkState};
 use tombolo_daemon::seam::net::Stream;
-use tombolo_tunnel::{Flow, Handling, UdpFlow};
+use tombolo_tunnel::{Flow, FlowPath, Handling, UdpFlow};
 
 pub use self::application::can_keep_caller_address;
 use self::delay::Delay;
@@ -105,6 +105,14 @@ pub(crate) enum DatagramBackend {
 }
 
 impl Backend {
+    /// The same server, which now gets bytes only under the promises of the flow `client`.
+    pub(crate) fn gated(self, client: &FlowPath) -> Self {
+        match self {
+            Self::Connection(stream, own) => Self::Connection(client.gate(stream), own),
+            Self::Flow(_) | Self::Datagrams(_) => self,
+        }
+    }
+
     pub(crate) fn into_stream(self) -> io::Result<(Stream, Option<OwnConnection>)> {
         match self {
             Self::Connection(stream, own) => Ok((stream, own)),
@@ -425,6 +433,7 @@ async fn connect_to_cluster(
         is_fallback,
         delay,
         opener: route.opener.as_ref(),
+        places: &route.places,
     };
     tunnel::open(upstream, route, destination).await
 }

@@ -25,6 +25,7 @@ use self::turns::{Turn, Turns};
 use super::connect::{Backend, OwnConnection};
 use super::counts::ConnectionPermit;
 use super::retirement::{Retirement, Signs};
+use super::route::Places;
 use crate::codec::Version;
 use crate::codec::body::{Body, Sink};
 use crate::codec::h1::body::{BodyDecoder, Encoding};
@@ -77,6 +78,8 @@ pub(crate) struct Terms {
     pub(crate) retirement: Retirement,
     /// The [`BackendClient`](super::backend_tls::BackendClient) that has opened the connection. 0: none.
     pub(crate) tls: u64,
+    /// Those of the request that has opened the connection.
+    pub(crate) places: Places,
     /// How many further requests. None: any number.
     pub(crate) allowance: Option<Arc<AtomicI64>>,
     /// Whether a sidecar or gateway at the other end reads them. Only such a proxy can say that a request was not processed.

@@ -22,7 +22,7 @@ use tombolo_traffic::model::{Balancing, Subset, Warmup};
 use super::backends::Backends;
 use super::health::Member;
 use super::pool::Pool;
-use super::route::Attempt;
+use super::route::{Attempt, Places};
 use crate::failover::PortFailover;
 use crate::telemetry::EndpointLabels;
 
@@ -74,6 +74,7 @@ pub struct Endpoints {
     /// Whether a policy has selected the endpoints. The gateway of another cluster must not choose others
     /// then.
     pub(super) is_selection: bool,
+    pub(crate) places: Places,
     /// Whether the service has endpoints in several clusters, also those that a policy has left out.
     pub(super) has_choice: bool,
     /// Whether a policy has divided the calls among localities.
@@ -143,6 +144,7 @@ impl Endpoints {
             turn: AtomicUsize::new(0),
             warmup: None,
             is_selection: subset.is_some(),
+            places: None,
             has_choice: false,
             is_arranged: false,
             failover: None,

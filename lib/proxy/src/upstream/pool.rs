@@ -12,8 +12,9 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tombolo_clusterset::ClusterId;
 
-use super::connection::{Connection, Http1, Http2};
+use super::connection::{Connection, Http1, Http2, Terms};
 use super::retirement::Signs;
 
 /// How long a connection may wait for its next request, without a policy. Most servers close it later.
@@ -42,14 +43,23 @@ pub(crate) struct Owner(Arc<()>);
 pub(crate) struct Demand<'o> {
     pub(crate) owner: &'o Owner,
     pub(crate) http2: bool,
-    /// See [`Terms::tls`](super::connection::Terms::tls).
+    /// See [`Terms::tls`].
     pub(crate) tls: u64,
+    /// See [`Places`](super::route::Places).
+    pub(crate) places: Option<&'o [ClusterId]>,
     /// Whether the request may be sent again if the connection fails.
     pub(crate) is_read: bool,
     /// Whether it is the first request of an HTTP/1 client's connection.
     pub(crate) is_first: bool,
     /// How long the connection may have waited.
     pub(crate) idle: Duration,
+}
+
+impl Demand<'_> {
+    /// A failover resets a whole connection to another cluster, or none of its requests. So they must all have the same places to go.
+    fn accepts(&self, terms: &Terms) -> bool {
+        terms.tls == self.tls && (terms.retirement.way.is_none() || terms.places.as_deref() == self.places)
+    }
 }
 
 /// The connections to one endpoint.
@@ -125,7 +135,7 @@ impl Pool {
             demand.idle.min(FRESH)
         };
         let fits = |entry: &Entry<Box<Http1>>| {
-            entry.connection.terms.tls == demand.tls
+            demand.accepts(&entry.connection.terms)
                 && (demand.is_read || !demand.is_first)
                 && (!entry.is_reserved || entry.belongs_to(demand.owner))
                 && !entry.connection.terms.retirement.is_beside_transfer()
@@ -155,7 +165,7 @@ impl Pool {
     }
 
     fn take_http2(&self, demand: Demand<'_>, now: Instant) -> Option<Http2> {
-        let Demand { owner, tls, .. } = demand;
+        let owner = demand.owner;
         let is_due = |connection: &Http2| connection.terms.retirement.is_due(connection.requests(), now);
 
         // A retired connection stays while it is busy, because it may be the only one that a limit of
@@ -170,7 +180,7 @@ impl Pool {
         let own = all.iter().enumerate().filter(|(_, entry)| {
             let connection = &entry.connection;
             entry.belongs_to(owner)
-                && connection.terms.tls == tls
+                && demand.accepts(&connection.terms)
                 && !is_due(connection)
                 && !connection.is_stalled()
         });
@@ -180,7 +190,7 @@ impl Pool {
         let at = own.or_else(|| {
             all.iter_mut().position(|entry| {
                 entry.is_orphan()
-                    && entry.connection.terms.tls == tls
+                    && demand.accepts(&entry.connection.terms)
                     && entry.connection.requests() == 0
                     && !is_due(&entry.connection)
                     && entry.connection.is_open()
@@ -300,7 +310,6 @@ mod tests {
     use super::*;
     use crate::codec::Version;
     use crate::upstream::connect::Backend;
-    use crate::upstream::connection::Terms;
     use crate::upstream::retirement::Retirement;
 
     const AGE_MAX: Duration = Duration::from_secs(10);
@@ -333,6 +342,7 @@ mod tests {
             owner: &owner,
             http2: false,
             tls: 0,
+            places: None,
             is_read: true,
             is_first: false,
             idle: IDLE_MAX,
@@ -366,6 +376,7 @@ mod tests {
                 owner: &owner,
                 http2: version == Version::Http2,
                 tls: 0,
+                places: None,
                 is_read: true,
                 is_first: false,
                 idle: 2 * AGE_MAX,

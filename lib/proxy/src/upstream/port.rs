@@ -1,6 +1,6 @@
 //! What calls to one service port need: routes, settings and endpoints.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use super::backends::{self, Backends};
 use super::counts::Counts;
 use super::endpoints::{Endpoint, EndpointTable, Endpoints};
 use super::pool::IDLE_MAX;
-use super::route::{Fallback, Peer};
+use super::route::{Fallback, Peer, Places};
 use crate::callee::PortId;
 use crate::failover::PortFailover;
 use crate::process::Process;
@@ -89,6 +89,7 @@ impl Port {
             endpoints.is_selection |= arranged.is_some();
             endpoints.is_arranged = arranged.is_some();
             endpoints.has_choice = has_choice;
+            endpoints.places = places(&endpoints, backends);
             endpoints
         };
 
@@ -206,6 +207,11 @@ impl Port {
         subset.map_or(Some(&self.all), |name| self.subsets.get(name))
     }
 
+    /// Where the calls to `subset` can go.
+    pub(crate) fn places(&self, subset: Option<&str>) -> Places {
+        self.endpoints(subset)?.places.clone()
+    }
+
     /// The ejection for the calls to `subset`. Results move no call with a hash or a locality policy, so there
     /// ejections must.
     pub(crate) fn ejection(&self, subset: Option<&str>) -> Ejection {
@@ -226,6 +232,20 @@ impl Port {
 fn spans_clusters(backends: &Backends) -> bool {
     let clusters = || backends.plan.candidates().map(|one| &one.cluster);
     clusters().min() != clusters().max()
+}
+
+/// The clusters of `selected`, if its policy leaves out a cluster of `backends`.
+fn places(selected: &Endpoints, backends: &Backends) -> Places {
+    if !selected.is_selection {
+        return None;
+    }
+
+    let clusters: BTreeSet<_> = selected.iter().map(|one| &one.labels.cluster).collect();
+    let has_all = backends
+        .plan
+        .candidates()
+        .all(|one| clusters.contains(&one.cluster));
+    (!has_all).then(|| clusters.into_iter().cloned().collect())
 }
 
 /// Begins the warm-up of the endpoints that were not ready in `old`.

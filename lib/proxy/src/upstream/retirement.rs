@@ -107,6 +107,18 @@ impl Retirement {
         }
     }
 
+    /// The path of a connection through gateways.
+    pub(crate) fn path(&self) -> Option<&FlowPath> {
+        match &self.way {
+            Some(Way::Flow(path)) => Some(path),
+            Some(Way::Direct(..)) | None => None,
+        }
+    }
+
+    pub(crate) fn into_path(self) -> Option<FlowPath> {
+        self.path().cloned()
+    }
+
     /// Whether a connection with so many `running` requests should get no further one now.
     pub(super) fn is_due(&self, running: usize, now: Instant) -> bool {
         self.is_final(running, now) || self.is_silent() || self.is_stuck(now)
@@ -134,7 +146,7 @@ impl Retirement {
     }
 
     pub(super) fn is_silent(&self) -> bool {
-        matches!(&self.way, Some(Way::Flow(path)) if path.is_silent())
+        self.path().is_some_and(FlowPath::is_silent)
     }
 
     /// Whether a request to another cluster would wait behind the large body of another one.

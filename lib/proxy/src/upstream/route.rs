@@ -40,12 +40,16 @@ impl Fallback {
     }
 }
 
+/// The clusters within which a policy keeps a call, in their order. A reset of its connection gains nothing elsewhere. None means all.
+pub(crate) type Places = Option<Arc<[ClusterId]>>;
+
 /// The way of one new connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Route {
     pub(crate) callee: Callee,
     /// The subset that a route has chosen.
     pub(crate) subset: Option<Arc<str>>,
+    pub(crate) places: Places,
     /// The name of the called pod. Another cluster finds the pod by it.
     pub(crate) hostname: Option<Label>,
     /// Best first. The first one that answers counts.
@@ -73,6 +77,7 @@ impl Route {
         Self {
             callee,
             subset: None,
+            places: None,
             hostname: None,
             attempts,
             stays_in_cluster: false,

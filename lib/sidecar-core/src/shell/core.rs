@@ -24,6 +24,7 @@ use tombolo_proxy::listen::{self, Statuses};
 use tombolo_proxy::outbound::{self, Outbound};
 use tombolo_proxy::upstream::{OwnConnections, Settings};
 use tombolo_traffic::gateway::report::{GATEWAYS_PATH, GatewayReport};
+use tombolo_tunnel::liveness::SILENCE_MAX;
 use tombolo_tunnel::{
     Endpoint, EndpointConfig, LocalIdentity, LocalIdentityError, Metrics as TunnelMetrics, NoFlows,
 };
@@ -228,6 +229,10 @@ impl Core {
             seams: seams.clone(),
         };
         supervisor.companion("links", link_task.run());
+        supervisor.companion(
+            "stop",
+            infallible(announce_stop(shutdown.clone(), endpoint.clone())),
+        );
         supervisor.companion("proxy", infallible(Arc::clone(&proxy).run()));
         let apply = drills::apply(
             feeds.drills,
@@ -291,6 +296,18 @@ impl Core {
         tracing::debug!(drained = %drained?, ?tunnels, "stopped");
         Ok(())
     }
+}
+
+/// Tells the tunnels when this process stops. A retirement lasts for hours, so it waits until a promise could reach beyond that time.
+async fn announce_stop(shutdown: Shutdown, endpoint: Endpoint) {
+    shutdown.drain().await;
+    if let Some(deadline) = shutdown.deadline() {
+        let left = deadline.saturating_duration_since(tokio::time::Instant::now());
+        tokio::time::sleep(left.saturating_sub(SILENCE_MAX)).await;
+        endpoint.announce_stop(deadline);
+    }
+
+    std::future::pending().await
 }
 
 pub async fn listen(what: &'static str, address: SocketAddr, seams: &Seams) -> Result<Listener, Error> {

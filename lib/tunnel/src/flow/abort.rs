@@ -38,9 +38,11 @@ impl Flow {
             .send(state.id, |update| update.aborted_after = Some(sent));
 
         // What has been written up to its end is complete, so it waits for a slow reader too.
-        let patience = match self.send.is_finished() {
-            true => SILENCE_MAX,
-            false => LINGER + ROUND_TRIPS * tunnel.rtt_min(),
+        let patience = if self.send.is_finished() {
+            SILENCE_MAX
+        } else {
+            tunnel.table.stop_promising(state);
+            LINGER + ROUND_TRIPS * tunnel.rtt_min()
         };
         tunnel.tasks().spawn_on(self.linger(patience), &runtime);
     }

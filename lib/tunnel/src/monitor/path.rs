@@ -65,6 +65,18 @@ pub struct Verdict {
     pub silence: SilenceCheck,
     /// Why to close it.
     pub loss: Option<Loss>,
+    /// The time from this tick in which silence resets no flow. None while no ping is unanswered: a silence would begin later.
+    pub earliest_reset: Option<Duration>,
+}
+
+/// What the verdict of a tunnel needs from its replica.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ReplicaState {
+    /// Those of replica and cluster.
+    pub(super) signs: Signs,
+    pub(super) is_gap: bool,
+    /// Whether a probe is unanswered.
+    pub(super) is_asked: bool,
 }
 
 #[derive(Debug)]
@@ -189,15 +201,15 @@ impl Path {
         !(self.is_pinged() || self.sample.awaits_answer || self.has_payload)
     }
 
-    /// `around` has the signs of replica and cluster. A tunnel that was not asked is as alive as its replica.
+    /// A tunnel that was not asked is as alive as its replica.
     pub(super) fn judge(
         &mut self,
         tunnel: u64,
         health: Health,
-        around: Signs,
-        is_gap: bool,
+        replica: ReplicaState,
         now: Instant,
     ) -> Verdict {
+        let around = replica.signs;
         let is_refused = self.sample.is_refused;
         let signs = Signs {
             tunnel: self.is_heard || (around.replica && self.silence(now).is_zero() && !is_refused),
@@ -205,14 +217,16 @@ impl Path {
             ..around
         };
         let step = self.liveness.tick(signs, now);
+        let is_asked = replica.is_asked || self.is_pinged();
 
         Verdict {
             tunnel,
             sends_ping: std::mem::take(&mut self.sends_ping),
-            is_held: self.is_held(is_gap),
+            is_held: self.is_held(replica.is_gap),
             health,
             silence: self.liveness.check(step),
             loss: self.liveness.loss(self.sample.rtt),
+            earliest_reset: is_asked.then(|| self.liveness.earliest_reset(self.sample.rtt)),
         }
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tombolo_clusterset::{LinkProfile, LinkState, LinkTracker};
 
-use super::path::{Path, Sample, TunnelTraits, Verdict};
+use super::path::{Path, ReplicaState, Sample, TunnelTraits, Verdict};
 use super::{Cadence, PROBE_EVERY, RARE_PROBE_EVERY};
-use crate::health::{Fitness, Health};
+use crate::health::{Condition, Health};
 use crate::liveness::{SILENT_PINGS, Signs};
 use crate::metrics::Direction;
 
@@ -195,7 +195,7 @@ impl Replica {
     }
 
     pub(super) fn judge(&mut self, is_cluster_alive: bool) -> Vec<Verdict> {
-        let around = Signs {
+        let signs = Signs {
             replica: self.is_alive(),
             cluster: is_cluster_alive,
             // A retired tunnel closes its own port, so a refusal there says nothing about the replica.
@@ -203,40 +203,47 @@ impl Replica {
             ..Signs::default()
         };
 
-        let is_gap = self.is_gap();
+        let replica = ReplicaState {
+            signs,
+            is_gap: self.is_gap(),
+            is_asked: self.asked_at().is_some(),
+        };
         let probe = self.probe_tunnel();
         let health = |(tunnel, path): (&u64, &Path)| self.health(path, probe == Some(*tunnel));
         let healths: Vec<Health> = self.paths.iter().map(health).collect();
 
         (self.paths.iter_mut().zip(healths))
-            .map(|((tunnel, path), health)| path.judge(*tunnel, health, around, is_gap, self.now))
+            .map(|((tunnel, path), health)| path.judge(*tunnel, health, replica, self.now))
             .collect()
     }
 
     fn health(&self, path: &Path, has_probes: bool) -> Health {
         let link = self.tracker.link();
         let silence = path.silence(self.now);
+        let has_probes = has_probes && path.is_tcp();
         let is_stalled = silence >= self.stall_time();
 
-        let fitness = match link.state {
-            _ if is_stalled => Fitness::Silent,
-            LinkState::Up | LinkState::Unknown => Fitness::Good,
-            LinkState::Suspect | LinkState::Down if self.silence() < self.stall_time() => Fitness::Slow,
-            LinkState::Suspect | LinkState::Down => Fitness::Silent,
+        let condition = match link.state {
+            _ if path.is_bypassed && silence >= self.tracker.down_after() => Condition::Lost,
+            LinkState::Up if is_stalled && has_probes && self.silence() >= self.answer_time() => {
+                Condition::Unconfirmed
+            }
+            _ if is_stalled => Condition::Stalled,
+            LinkState::Up | LinkState::Unknown => Condition::Good,
+            LinkState::Suspect | LinkState::Down if self.silence() < self.stall_time() => Condition::Slow,
+            LinkState::Suspect | LinkState::Down => Condition::Waiting,
         };
-        let is_lost = path.is_bypassed && silence >= self.tracker.down_after();
-        let is_probe = has_probes && path.is_tcp();
-        let is_doubted = link.state == LinkState::Up && self.silence() >= self.answer_time();
 
         Health {
-            state: if is_lost { LinkState::Down } else { link.state },
+            state: if condition == Condition::Lost {
+                LinkState::Down
+            } else {
+                link.state
+            },
             rtt: link.rtt,
             is_damped: self.tracker.is_damped(),
-            fitness,
-            is_probe,
-            is_stalled,
-            lacks_witness: is_probe && is_stalled && is_doubted,
-            is_lost,
+            condition,
+            has_probes,
         }
     }
 

@@ -6,6 +6,7 @@ mod floods;
 mod flows;
 mod hostile;
 mod identity;
+mod late_writes;
 mod leaving;
 mod lifecycle;
 mod silent_peer;

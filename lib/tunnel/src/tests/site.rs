@@ -261,6 +261,7 @@ impl Site {
             is_http1: false,
             payload: Default::default(),
             client_hello: None,
+            places: None,
             pod: Default::default(),
             cluster: None,
         }

@@ -11,7 +11,7 @@ use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_wire::{frame, v1};
 
 use super::{BUDGET_USED_UP, Tunnel, needs_window};
-use crate::flow::{Flow, FlowCount};
+use crate::flow::{Flow, FlowCount, FlowPath};
 use crate::flow_table::PathChange;
 use crate::header::{self, FlowHeader, HEADER_MAX, HeaderError};
 use crate::limits::STREAM_WAIT;
@@ -113,20 +113,21 @@ impl Tunnel {
     /// # Errors
     /// [`OpenError`]. No payload has reached a backend.
     pub async fn open(&self, header: &FlowHeader) -> Result<Flow, OpenError> {
-        Ok(self.open_with(header, || ()).await?.0)
+        Ok(self.open_with(header, None, || ()).await?.0)
     }
 
     /// Like [`Tunnel::open`], and returns what the other side does with the payload.
-    /// `on_delay` runs if the flow waits in the peer for a further tunnel.
+    /// A relay names the `previous` flow, which it passes on. `on_delay` runs if the flow waits in the peer for a further tunnel.
     ///
     /// # Errors
     /// Those of [`Tunnel::open`].
     pub async fn open_with(
         &self,
         header: &FlowHeader,
+        previous: Option<&FlowPath>,
         on_delay: impl Fn() + Send + Sync + 'static,
     ) -> Result<(Flow, Handling), OpenError> {
-        let (flow, accepted) = self.begin(header, Protocol::Tcp, on_delay).await?;
+        let (flow, accepted) = self.begin(header, Protocol::Tcp, previous, on_delay).await?;
         Ok((flow, accepted.handling))
     }
 
@@ -144,7 +145,7 @@ impl Tunnel {
             .admit(())
             .map_err(|_| self.overloaded(format!("this side has {share} UDP flows in the tunnel")))?;
 
-        let (flow, accepted) = self.begin(header, Protocol::Udp, || ()).await?;
+        let (flow, accepted) = self.begin(header, Protocol::Udp, None, || ()).await?;
         let id = accepted.datagram_flow;
         let queue = self
             .0
@@ -159,6 +160,7 @@ impl Tunnel {
         &self,
         header: &FlowHeader,
         protocol: Protocol,
+        previous: Option<&FlowPath>,
         on_delay: impl Fn() + Send + Sync + 'static,
     ) -> Result<(Flow, Acceptance), OpenError> {
         if header.protocol != protocol {
@@ -176,8 +178,13 @@ impl Tunnel {
         } else {
             None
         };
+        let promise = match protocol {
+            Protocol::Udp => None,
+            _ => self.0.table.first_promise(previous.map(FlowPath::state)),
+        };
         let wire = v1::FlowHeader {
             window: window.as_ref().map_or(0, ReceiveWindow::outstanding),
+            promise_until_ms: promise.map(|(_, until_ms)| until_ms),
             ..header.to_wire()
         };
         let len = prost::Message::encoded_len(&wire);
@@ -196,6 +203,9 @@ impl Tunnel {
         });
         if let Some(window) = window {
             flow.guard.state().set_window(window);
+        }
+        if let Some((promiser, _)) = promise {
+            flow.guard.state().set_promiser(promiser);
         }
 
         let is_last_hop = header.cluster.is_none();

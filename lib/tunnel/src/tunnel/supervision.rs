@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Tunnel, TunnelEvent};
 use crate::flow_table::PathChange;
-use crate::health::{Fitness, Health};
+use crate::health::Health;
 use crate::limits::{BUSY_BYTES, RECLAIM_EVERY, UPDATES_WAITING_MAX};
 use crate::liveness::{Loss, ReceiveCounts, SilenceCheck};
 use crate::metrics::ResetReason;
@@ -45,7 +45,7 @@ impl Supervision {
             replica: self.tunnel.replica(),
             transport: self.tunnel.transport(),
             direction: self.tunnel.direction(),
-            reset_after: self.tunnel.reset_after(),
+            reset_after: self.tunnel.0.reset_after,
         }
     }
 
@@ -80,7 +80,17 @@ impl Supervision {
     pub(super) fn apply(&mut self, verdict: Verdict, now: Instant) {
         let tunnel = &self.tunnel;
         let state = &tunnel.0;
-        if let Some(loss) = verdict.loss {
+        if let Some(stop) = state.context.stops_at.get() {
+            state.table.set_stop(*stop, !state.context.reversible);
+        }
+        state
+            .table
+            .set_earliest_reset(verdict.earliest_reset.map(|left| now + left));
+
+        // A peer that is gone hands nothing to a server, so its flows need not wait for their promises.
+        if let Some(loss) = verdict.loss
+            && (loss == Loss::PeerGone || now >= state.table.kept_until())
+        {
             return state.close(reset_reason(loss), &loss.to_string());
         }
         if state.table.backlog() > UPDATES_WAITING_MAX {
@@ -103,7 +113,7 @@ impl Supervision {
         state.named.lock().update(tunnel.remote_addr());
 
         self.publish(verdict.health);
-        self.reset_flows(verdict.silence);
+        self.reset_flows(verdict.silence, now);
         self.measure_payload(now);
         self.reclaim(now);
     }
@@ -119,21 +129,21 @@ impl Supervision {
             state.send_event(TunnelEvent::HealthChanged);
         }
 
-        let is_silent = health.fitness == Fitness::Silent;
+        let is_silent = health.is_silent();
         if is_silent != was_silent {
             state.table.report(PathChange::Silence(is_silent));
         }
     }
 
     /// Resets the flows that are better off elsewhere.
-    fn reset_flows(&self, check: SilenceCheck) {
+    fn reset_flows(&self, check: SilenceCheck, now: Instant) {
         let state = &self.tunnel.0;
         if check.tunnel_silence < HARMLESS_SILENCE {
             return;
         }
 
         for flow in state.table.all() {
-            if flow.has_lost_patience(check) {
+            if flow.has_lost_patience(check) && flow.kept_until().is_none_or(|until| now >= until) {
                 state.reset_flow(&flow, ResetReason::Failover);
             } else if flow.is_losing_patience() {
                 // This tunnel may work although the probes are lost.

@@ -22,11 +22,11 @@ use crate::reply::Refusal;
 use crate::shell::carrier::Carrier;
 use crate::shell::halves::{FrameReadError, RecvHalf, SendHalf};
 use crate::shell::pings::{PingEvent, Pings};
-use crate::tunnel_state::{Command, allowed_flows};
+use crate::tunnel_state::{Command, Greeting, allowed_flows};
 
 /// Longest control frame, bytes: the updates of many flows.
 const CONTROL_MAX: usize = 8 * 1024;
-const _: () = assert!(32 * UPDATES_MAX <= CONTROL_MAX);
+const _: () = assert!(96 * UPDATES_MAX < CONTROL_MAX);
 
 /// Authority of the control stream's CONNECT.
 const CONTROL_AUTHORITY: &str = "control.tombolo.internal:0";
@@ -36,9 +36,7 @@ pub(crate) struct HelloResult {
     pub(super) control: Control,
     pub(super) send: SendHalf,
     pub(super) recv: RecvHalf,
-    pub(super) peer: Hello,
-    /// The time from this side's hello to the peer's.
-    pub(super) took: Duration,
+    pub(super) greeting: Greeting,
 }
 
 /// The control stream of a tunnel that has not started yet.
@@ -78,7 +76,7 @@ pub(crate) async fn greet(
     send.prefer();
 
     let (mut control, hello) = Control::new(own, cluster.clone(), certified);
-    let began = Instant::now();
+    let sent_at = Instant::now();
     send.write(encode(&hello)?).await?;
 
     let received: v1::Control = recv.frame(CONTROL_MAX).await?;
@@ -89,8 +87,11 @@ pub(crate) async fn greet(
                 control,
                 send,
                 recv,
-                peer,
-                took: began.elapsed(),
+                greeting: Greeting {
+                    peer,
+                    sent_at,
+                    heard_at: Instant::now(),
+                },
             })
         }
         _ => Err(ControlError::HelloMissing.into()),
@@ -271,6 +272,7 @@ impl Tunnel {
     ) {
         let allowed = allowed_flows(&self.0.context.limits, self.peer_kind());
         let credit = header.as_ref().map_or(0, |wire| wire.window);
+        let promise = header.as_ref().ok().and_then(|wire| wire.promise_until_ms);
 
         let header = match header {
             Ok(wire) => FlowHeader::from_wire(&wire).and_then(|header| {
@@ -306,6 +308,9 @@ impl Tunnel {
                 window => {
                     flow.guard.state().expect_credit();
                     flow.guard.state().add_credit(credit);
+                    if let Some(until_ms) = promise {
+                        self.0.table.expect_promises(flow.guard.state(), until_ms);
+                    }
                     return handler
                         .flow(IncomingFlow::new(self.clone(), header, flow, window))
                         .await;

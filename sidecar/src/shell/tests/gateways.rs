@@ -97,6 +97,7 @@ impl Caller {
             is_http1: false,
             payload: Default::default(),
             client_hello: None,
+            places: None,
             pod: Default::default(),
             cluster: None,
         }

@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
-use super::store::{CLUSTER_HEADER, READS, WRITES};
+use super::store::{CLIENT_HEADER, CLUSTER_HEADER, READS, WRITES};
 
 /// The pause after an error. Without it, a client would take a processor while a proxy restarts.
 const BACKOFF: Duration = Duration::from_millis(50);
@@ -36,6 +36,7 @@ pub(super) enum Version {
 
 #[derive(Debug, Clone)]
 pub(super) struct Client {
+    id: u64,
     address: SocketAddr,
     version: Version,
     state: Arc<Mutex<State>>,
@@ -45,6 +46,9 @@ pub(super) struct Client {
 struct State {
     /// The number of the last request that the store has answered, and the cluster.
     answer: Option<(u64, String)>,
+    /// The cluster that has answered the last write.
+    last_write: Option<String>,
+    reconnects: bool,
     error: Option<anyhow::Error>,
 }
 
@@ -62,6 +66,7 @@ impl Client {
     /// It runs as long as `runtime`.
     pub(super) fn start(runtime: &Runtime, address: SocketAddr, version: Version, seed: u64) -> Self {
         let client = Self {
+            id: next_number(),
             address,
             version,
             state: Arc::default(),
@@ -73,6 +78,15 @@ impl Client {
 
     pub(super) fn last_answer(&self) -> Option<(u64, String)> {
         self.state.lock().answer.clone()
+    }
+
+    pub(super) fn last_write(&self) -> Option<String> {
+        self.state.lock().last_write.clone()
+    }
+
+    /// The client closes its connection after its next write has been answered.
+    pub(super) fn reconnect_after_write(&self) {
+        self.state.lock().reconnects = true;
     }
 
     async fn run(self, mut rng: StdRng) {
@@ -88,8 +102,18 @@ impl Client {
 
         loop {
             let number = next_number();
-            let cluster = connection.send(self.request(number, rng)?).await?;
-            self.state.lock().answer = Some((number, cluster));
+            let request = self.request(number, rng)?;
+            let is_write = WRITES.contains(&request.method().as_str());
+            let cluster = connection.send(request).await?;
+
+            let mut state = self.state.lock();
+            state.answer = Some((number, cluster.clone()));
+            if is_write {
+                state.last_write = Some(cluster);
+                if std::mem::take(&mut state.reconnects) {
+                    return Ok(());
+                }
+            }
         }
     }
 
@@ -100,12 +124,14 @@ impl Client {
             (WRITES.choose(rng), BODY_SIZES.choose(rng))
         };
 
-        request(
+        let mut request = request(
             self.version,
             method.context("a method")?,
             number,
             *size.context("a size")?,
-        )
+        )?;
+        request.headers_mut().insert(CLIENT_HEADER, self.id.into());
+        Ok(request)
     }
 }
 

@@ -1,13 +1,13 @@
-//! A store that counts how often it has processed each request. Its pods speak HTTP/1 and HTTP/2.
+//! A store that counts how often it has processed each request, and notices late writes. Its pods speak HTTP/1 and HTTP/2.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -24,6 +24,9 @@ pub(super) const WRITES: [&str; 4] = ["POST", "PUT", "PATCH", "DELETE"];
 /// The header of an answer that names its cluster.
 pub(super) const CLUSTER_HEADER: &str = "x-cluster";
 
+/// The header of a request that names its client.
+pub(super) const CLIENT_HEADER: &str = "x-client";
+
 /// The time between processing a request and answering it. Most failures then meet requests that were processed.
 const WORK: Duration = Duration::from_millis(40);
 
@@ -34,6 +37,9 @@ pub(super) const CLOSES_ONE_IN: u64 = 3;
 pub(super) struct Store {
     /// By number and method.
     processed: Mutex<BTreeMap<(u64, String), u32>>,
+    /// The highest number among the writes of each client.
+    latest: Mutex<HashMap<HeaderValue, u64>>,
+    late_writes: Mutex<Vec<String>>,
     connections: AtomicU32,
     is_closing: AtomicBool,
     /// The methods of the requests at which it has closed.
@@ -83,6 +89,22 @@ impl Store {
         excess
             .map(|((number, method), times)| format!("{method} /{number} {times} times"))
             .collect()
+    }
+
+    /// The writes that it has applied after a later write of their client.
+    pub(super) fn late_writes(&self) -> Vec<String> {
+        self.late_writes.lock().clone()
+    }
+
+    fn apply_write(&self, client: &HeaderValue, number: u64, cluster: &str) {
+        let mut latest = self.latest.lock();
+        let latest = latest.entry(client.clone()).or_default();
+
+        if number < *latest {
+            let text = format!("write {number} of client {client:?} in {cluster}, after write {latest}");
+            self.late_writes.lock().push(text);
+        }
+        *latest = number.max(*latest);
     }
 
     /// Returns whether the request gets an answer.
@@ -155,6 +177,12 @@ async fn answer(
     let number = head.uri.path()[1..].parse().expect("the path is a number");
 
     let is_whole = body.collect().await.is_ok();
+    if is_whole
+        && WRITES.contains(&head.method.as_str())
+        && let Some(client) = head.headers.get(CLIENT_HEADER)
+    {
+        store.apply_write(client, number, cluster);
+    }
     if is_whole && !store.process(number, head.method.as_str()) {
         close.notify_one();
         return std::future::pending().await;

@@ -16,7 +16,7 @@ use tombolo_pool::links::{
 };
 use tombolo_tunnel::Transport;
 use tombolo_tunnel::control::Demand;
-use tombolo_tunnel::health::{Fitness, Health};
+use tombolo_tunnel::health::{Condition, Health};
 use tombolo_wire::v1;
 
 use super::{instant, steps};
@@ -139,23 +139,23 @@ fn run(input: &[u8]) {
 
 fn status(bits: u8, rtt_ms: u8) -> TunnelStatus {
     let has = |bit: u8| bits >> bit & 1 != 0;
-    let (state, fitness) = match bits & 3 {
-        0 => (LinkState::Up, Fitness::Good),
-        1 => (LinkState::Up, Fitness::Silent),
-        2 => (LinkState::Suspect, Fitness::Slow),
-        _ => (LinkState::Down, Fitness::Silent),
+    let (state, condition) = match (bits & 3, has(4), has(5)) {
+        (_, _, true) => (LinkState::Down, Condition::Lost),
+        (0, _, _) => (LinkState::Up, Condition::Good),
+        (1, true, _) if has(3) => (LinkState::Up, Condition::Unconfirmed),
+        (1, _, _) => (LinkState::Up, Condition::Stalled),
+        (2, _, _) => (LinkState::Suspect, Condition::Slow),
+        (_, true, _) => (LinkState::Down, Condition::Stalled),
+        (_, false, _) => (LinkState::Down, Condition::Waiting),
     };
 
     TunnelStatus {
         health: Health {
             state,
             rtt: Some(Duration::from_millis(rtt_ms.into())),
-            fitness,
             is_damped: has(2),
-            is_probe: has(3),
-            is_stalled: has(4),
-            lacks_witness: state == LinkState::Up && has(3) && has(4),
-            is_lost: has(5),
+            condition,
+            has_probes: has(3),
         },
         flows: has(6).into(),
         is_outdated: has(7),

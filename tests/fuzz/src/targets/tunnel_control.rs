@@ -74,6 +74,7 @@ fn run(input: &[u8]) {
         reversible: true,
         replica: 1,
         reset_after: Duration::from_secs(5),
+        promises: true,
     };
     let peer = world::cluster(1);
     let (mut control, _) = Control::new(&ours, peer.clone(), certified);
@@ -122,6 +123,7 @@ fn run(input: &[u8]) {
                     reversible,
                     replica: min.into(),
                     reset_after_ms: max.into(),
+                    promises: reversible,
                 }))
             }
             Step::Pong { sequence } => {

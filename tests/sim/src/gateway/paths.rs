@@ -3,7 +3,7 @@
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::peers::link::LinkProfile;
 use tombolo_pool::links::{Action, TunnelInfo, TunnelStatus};
-use tombolo_tunnel::health::{Fitness, Health};
+use tombolo_tunnel::health::Health;
 use tombolo_tunnel::liveness::RESET_AFTER;
 use tombolo_tunnel::monitor::{Monitor, Sample, TunnelTraits, Verdict};
 use tombolo_tunnel::{Direction, Transport};
@@ -147,7 +147,7 @@ impl Gateway {
             },
         );
 
-        let is_hasty = env.has(Mutant::HastyReset) && verdict.health.fitness == Fitness::Silent;
+        let is_hasty = env.has(Mutant::HastyReset) && verdict.health.is_silent();
         if is_hasty || verdict.loss.is_some() {
             let of_cluster = self.tunnels.values().filter(|other| other.cluster == *cluster);
             let heard = of_cluster

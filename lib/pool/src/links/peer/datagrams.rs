@@ -77,7 +77,7 @@ impl Peer {
             own.iter().any(replaces) || (!is_wanted && member.flows == 0)
         };
         let mut actions = self.retire_where(
-            |member| member.is_for_datagrams && is_useless(member),
+            |member| member.job.is_for_datagrams() && is_useless(member),
             "no new UDP flow needs it",
         );
 
@@ -124,7 +124,7 @@ impl Peer {
 
     fn own_quic_tunnels(&self) -> impl Iterator<Item = &Member> {
         self.quic_tunnels()
-            .filter(|member| member.dialled.is_some() && !member.is_outdated)
+            .filter(|member| member.dialled.is_some() && !member.job.is_old())
     }
 
     fn quic_tunnels(&self) -> impl Iterator<Item = &Member> {

@@ -19,7 +19,10 @@ impl Peer {
 
         Offer {
             tunnels: ranked.iter().map(|member| member.info.id).collect(),
-            size: preferred.clone().filter(|member| !member.health.is_probe).count(),
+            size: preferred
+                .clone()
+                .filter(|member| !member.health.has_probes)
+                .count(),
             preferred: preferred.count(),
             limit: self.limit(),
             can_grow: best.is_some_and(|best| self.can_grow(best)),

@@ -7,11 +7,12 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use tombolo_tunnel::control::Demand;
-use tombolo_tunnel::health::Fitness;
+use tombolo_tunnel::health::Condition;
 use tombolo_tunnel::monitor::Cadence;
 
 use super::Peer;
 use crate::links::address::Address;
+use crate::links::job::Job;
 use crate::links::member::Member;
 use crate::links::{Action, Dial, TunnelId};
 
@@ -69,12 +70,8 @@ impl Peer {
     /// Whether further tunnels like `best` can be expected, so that a flow may wait for one.
     pub(super) fn can_grow(&self, best: &Member) -> bool {
         // Worse tunnels keep their place in the pool, unless they are outdated.
-        let is_rival = |other: &&Member| {
-            other.dialled.is_some() == best.dialled.is_some()
-                && !other.is_for_probes()
-                && !other.is_for_datagrams
-                && !other.is_outdated
-        };
+        let is_rival =
+            |other: &&Member| other.job == Job::Flows && other.dialled.is_some() == best.dialled.is_some();
         let mut rivals = self.members.values().filter(is_rival);
         let has_room = rivals.all(|other| other.rank() == best.rank());
 
@@ -82,7 +79,7 @@ impl Peer {
         let is_promising = |address| self.addresses.get(&address).is_some_and(Address::is_promising);
         let is_dialled = best.dialled.is_none_or(is_promising);
 
-        best.health.fitness == Fitness::Good && has_room && is_dialled
+        best.health.condition == Condition::Good && has_room && is_dialled
     }
 
     pub(super) fn current(&self) -> impl Iterator<Item = &Member> {
@@ -91,7 +88,7 @@ impl Peer {
 
     /// The tunnels that count towards the size of the pool.
     fn for_flows(&self) -> impl Iterator<Item = &Member> {
-        self.current().filter(|member| !member.is_for_probes())
+        self.current().filter(|member| member.job == Job::Flows)
     }
 
     /// Their number, unless all are silent. Then one more is needed, so that no flow takes that of the probes.
@@ -131,7 +128,7 @@ impl Peer {
 
         let is_replaced = |member: &Member| is_any_replaced || replaced.contains(&member.dialled);
         self.retire_where(
-            |member| member.is_outdated && !member.is_for_datagrams && is_replaced(member),
+            |member| member.job == Job::Replaced && is_replaced(member),
             REPLACED,
         )
     }
@@ -160,9 +157,9 @@ impl Peer {
         };
         let can_go = |member: &&Member| {
             let has_successor = self.successors(member, now).any(|other| {
-                let is_fit =
-                    other.is_confirmed() || (is_above_limit && other.health.fitness <= member.health.fitness);
-                is_fit && (wanted == 0 || !other.health.is_probe)
+                let is_fit = other.is_confirmed()
+                    || (is_above_limit && other.health.fitness() <= member.health.fitness());
+                is_fit && (wanted == 0 || !other.health.has_probes)
             });
             let is_last_of_replica = needs_all_replicas && !member.is_silent() && same_replica(member) == 1;
 
@@ -171,7 +168,7 @@ impl Peer {
 
         let worst = self.for_flows().filter(can_go).max_by_key(|member| {
             (
-                member.health.fitness,
+                member.health.fitness(),
                 same_replica(member),
                 Reverse(member.flows),
                 member.info.id,
@@ -246,7 +243,7 @@ impl Peer {
         };
 
         self.current()
-            .any(|member| member.health.lacks_witness && !has_spare(member))
+            .any(|member| member.health.condition == Condition::Unconfirmed && !has_spare(member))
     }
 
     /// Asks the peer for tunnels while this side cannot dial it.

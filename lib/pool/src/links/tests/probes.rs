@@ -172,7 +172,7 @@ fn a_lost_probe_causes_a_dial_only_while_no_flow_gets_answers() {
 
             // The tunnel loses its packets until it has stalled.
             for step in 0..200 {
-                if harness.tunnel(probe).status.health.is_stalled {
+                if harness.tunnel(probe).status.health.is_stalled() {
                     harness.answering.insert(probe);
                 }
                 if has_answers && step * 10 % rtt_ms == 0 {
@@ -202,7 +202,7 @@ fn a_lost_packet_of_a_flow_causes_no_dial_while_the_probes_use_a_tunnel_of_the_p
     harness.answering.remove(&flows[0]);
     harness.ask(flows[0]);
     for _ in 0..200 {
-        if harness.tunnel(flows[0]).status.health.is_stalled {
+        if harness.tunnel(flows[0]).status.health.is_stalled() {
             has_stalled = true;
             harness.answering.insert(flows[0]);
         }

@@ -18,7 +18,7 @@ use super::lease::Lease;
 use super::progress::Progress;
 use super::retries::Retries;
 use super::upload::Upload;
-use super::{Exchange, NextStep, Tunnel, earlier, fault, gone_before_connection};
+use super::{Exchange, NextStep, Tunnel, earlier, fault, gone_before_connection, settle};
 use crate::codec::body::{CopyError, Sink, copy_encoded};
 use crate::codec::message::{Length, RequestHead, ResponseHead};
 use crate::codec::{Version, translate};
@@ -189,6 +189,10 @@ impl<'t> Try<'t> {
         let endpoint = &lease.endpoint;
         let is_reused = lease.is_reused;
         let has_proxy = lease.connection.terms().has_proxy;
+        // A late read undoes nothing.
+        let path = (lease.connection.terms().retirement.path())
+            .filter(|_| !head.is_read())
+            .cloned();
         let upload = Upload::new(head.length == Length::Empty, self.target.version);
         let progress = Mutex::new(Progress::new(
             record,
@@ -248,6 +252,7 @@ impl<'t> Try<'t> {
                     Err(error) => return Err(lost(error)),
                 },
                 closure = &mut closure => {
+                    settle(path.as_ref()).await;
                     if closure == Closure::Drill {
                         progress.lock().record.ends_for_drill();
                     }
@@ -307,6 +312,7 @@ impl<'t> Try<'t> {
             copied = downloading => copied,
             error = &mut uploading => Err(CopyError::To(error)),
             closure = &mut closure => {
+                settle(path.as_ref()).await;
                 self.session.upstream.telemetry.note_reset(&endpoint.labels.cluster);
                 Err(CopyError::From(aborted(closure)))
             }

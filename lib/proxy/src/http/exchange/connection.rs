@@ -32,7 +32,7 @@ pub(super) async fn find(
     let demand = demand(session, target, head, purpose);
 
     // The dials are boxed, because handshakes make these futures large, and most requests need none.
-    if let Role::Inbound(application) | Role::Receiver(application) = &session.downstream.role {
+    if let Role::Inbound(application) | Role::Receiver(application, _) = &session.downstream.role {
         let pinned = session.downstream.take(|_| true).map(Lease::pinned);
         return match pinned.or_else(|| Lease::pooled(session, application, demand)) {
             Some(lease) => Ok(lease),
@@ -50,6 +50,10 @@ pub(super) async fn find(
         Failure::new(503, Some(Cause::NoEndpoint), reason)
     };
     let endpoints = port.endpoints(target.subset_name()).ok_or_else(none)?;
+    let demand = Demand {
+        places: endpoints.places.as_deref(),
+        ..demand
+    };
 
     let fits = |pinned: &Endpoint| {
         let unready = endpoints.unready.iter().filter(|_| !endpoints.is_ready());
@@ -147,7 +151,7 @@ fn connected_unready<'e>(
         Role::Outbound => unready()
             .find(|one| is_connected(&one.pool))
             .or_else(|| unready().find(is_shared)),
-        Role::Inbound(_) | Role::Receiver(_) | Role::Edge(_) => None,
+        Role::Inbound(_) | Role::Receiver(..) | Role::Edge(_) => None,
     }
 }
 
@@ -159,6 +163,7 @@ fn demand<'d>(session: &'d Session, target: &HttpTarget, head: &RequestHead, pur
         owner: &session.downstream.owner,
         http2: target.version == Version::Http2,
         tls: target.tls.as_ref().map_or(0, |client| client.id),
+        places: None,
         is_read: head.is_read(),
         is_first: session.downstream.is_new(),
         idle: idle.or(limit(target.timeouts().idle)).unwrap_or(IDLE_MAX),

@@ -138,6 +138,7 @@ impl<'d> Dial<'d> {
         let terms = Terms {
             retirement: connected.retirement,
             tls: demand.tls,
+            places: self.endpoints.places.clone(),
             allowance: requests_max.map(|most| Arc::new(i64::from(most).into())),
             // A direct connection to a sidecar in another cluster has no gateway that could say so.
             has_proxy: target.tls.is_none()
@@ -175,6 +176,7 @@ impl<'d> Dial<'d> {
         let attempts = candidates.iter().map(|one| one.attempt.clone()).collect();
         let route = Route {
             subset: target.subset().cloned(),
+            places: self.endpoints.places.clone(),
             stays_in_cluster: self.stays_in_cluster,
             version: target.tls.is_none().then_some(target.version),
             payload: match (&target.tls, target.version) {
@@ -250,7 +252,11 @@ pub(super) async fn application(
     };
     downstream.has_dialled();
 
-    let backend = connected.map_err(|error| refused(error.detail))?;
+    let mut backend = connected.map_err(|error| refused(error.detail))?;
+    if let Role::Receiver(_, client) = &downstream.role {
+        backend = backend.gated(client);
+    }
+
     let options = downstream.backend_options();
     let connection = Connection::new(backend, session.version, None, Terms::default(), options).await;
     let connection = connection.map_err(|error| refused(error.to_string()))?;

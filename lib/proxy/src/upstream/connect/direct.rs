@@ -60,6 +60,7 @@ pub(super) fn find(
         cluster: cluster.clone(),
         namespace: port.service.namespace.clone(),
         remote_port: Some(port.clone()),
+        places: route.places.clone(),
     })
 }
 

@@ -183,6 +183,7 @@ fn sidecar_of(upstream: &Upstream, address: SocketAddr, peer: &Peer) -> Option<S
         cluster: cluster.clone(),
         namespace: namespace.clone(),
         remote_port: None,
+        places: None,
     })
 }
 
@@ -341,7 +342,7 @@ async fn handshake(
             .dead_hosts
             .watch(&upstream.process, port, address.ip(), stream);
         if let Some(port) = &sidecar.remote_port {
-            stream = until_cluster_is_lost(upstream, port, &sidecar.cluster, stream);
+            stream = until_cluster_is_lost(upstream, port, sidecar.places.clone(), &sidecar.cluster, stream);
         }
 
         handshakes += 1;

@@ -14,7 +14,7 @@ use tombolo_tunnel::liveness::{Patience, RESET_AFTER, SILENCE_MAX};
 use super::link;
 use crate::callee::PortId;
 use crate::stream::{Reads, revocable};
-use crate::upstream::{Links, Upstream};
+use crate::upstream::{Links, Places, Upstream};
 
 /// How often a direct connection is checked while its link is down.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -22,11 +22,12 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The silence after which a link is down.
 const DOWN_AFTER: Duration = tombolo_clusterset::LinkProfile::LAN.down_after;
 
-/// Returns a function that tells whether a new connection to `port` could be served without the gateways of
-/// `silent`.
+/// Returns a function that tells whether a new connection to `port` could be served in `places`, without the
+/// gateways of `silent`.
 pub(super) fn alternative(
     upstream: &Upstream,
     port: &PortId,
+    places: Places,
     silent: &ClusterId,
 ) -> impl Fn() -> bool + Send + Sync + use<> {
     let snapshots = upstream.process.snapshots.receiver();
@@ -37,11 +38,17 @@ pub(super) fn alternative(
     move || {
         let snapshot = snapshots.borrow().clone();
         let links = links.borrow().clone();
-        snapshot.is_some_and(|snapshot| has_alternative(&snapshot, &links, &port, &silent))
+        snapshot.is_some_and(|snapshot| has_alternative(&snapshot, &links, &port, &places, &silent))
     }
 }
 
-fn has_alternative(snapshot: &Snapshot, links: &Links, port: &PortId, silent: &ClusterId) -> bool {
+fn has_alternative(
+    snapshot: &Snapshot,
+    links: &Links,
+    port: &PortId,
+    places: &Places,
+    silent: &ClusterId,
+) -> bool {
     let Some((import, port)) = port.find(snapshot) else {
         return false;
     };
@@ -57,10 +64,11 @@ fn has_alternative(snapshot: &Snapshot, links: &Links, port: &PortId, silent: &C
         cluster == here
             || (silent != here && cluster != silent && link(links, cluster).state == LinkState::Up)
     };
+    let is_place = |cluster| places.as_ref().is_none_or(|places| places.contains(cluster));
     let reachable = import
         .clusters
         .iter()
-        .filter(|(cluster, _)| is_reachable(cluster));
+        .filter(|(cluster, _)| is_place(*cluster) && is_reachable(cluster));
 
     reachable
         .flat_map(|(_, imported)| imported.endpoints(port, None))
@@ -72,11 +80,12 @@ fn has_alternative(snapshot: &Snapshot, links: &Links, port: &PortId, silent: &C
 pub(super) fn until_cluster_is_lost(
     upstream: &Upstream,
     port: &PortId,
+    places: Places,
     cluster: &ClusterId,
     stream: Stream,
 ) -> Stream {
     let links = upstream.links.clone();
-    let has_alternative = alternative(upstream, port, cluster);
+    let has_alternative = alternative(upstream, port, places, cluster);
     let cluster = cluster.clone();
 
     revocable(

@@ -21,6 +21,7 @@ use super::own::OwnConnection;
 use crate::callee::PortId;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
 use crate::transport::mux::{Growth, Multiplexer, NewStream, Side};
+use crate::upstream::Places;
 use crate::upstream::retirement::{Retirement, Way};
 
 /// How long a connection takes new streams. The next one checks the certificates again.
@@ -46,6 +47,8 @@ pub(super) enum Key {
         cluster: ClusterId,
         port: PortId,
         endpoint: IpAddr,
+        /// A failover resets all streams or none.
+        places: Places,
     },
 }
 
@@ -57,6 +60,8 @@ pub(super) struct Sidecar {
     pub(super) namespace: Namespace,
     /// The service port of a direct connection to another cluster. It is reset when that cluster is lost.
     pub(super) remote_port: Option<PortId>,
+    /// Where the calls of such a connection can go instead.
+    pub(super) places: Places,
 }
 
 /// A connection whose sidecar expects streams.

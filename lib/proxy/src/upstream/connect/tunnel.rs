@@ -26,7 +26,7 @@ use crate::transport::nested::Offer;
 use crate::transport::opening::Content;
 use crate::upstream::Upstream;
 use crate::upstream::retirement::{FALLBACK_AGE_MAX, Retirement, Way};
-use crate::upstream::route::Route;
+use crate::upstream::route::{Places, Route};
 
 /// How long a flow waits for a tunnel that is being dialled or replaced. A gateway restarts in less time.
 /// Other attempts run meanwhile.
@@ -65,6 +65,7 @@ pub(super) struct Destination<'d> {
     pub(super) delay: &'d Delay,
     /// The flow of a sidecar that this gateway passes on.
     pub(super) opener: Option<&'d FlowPath>,
+    pub(super) places: &'d Places,
 }
 
 impl Destination<'_> {
@@ -127,6 +128,7 @@ pub(super) async fn open(
         is_http1: route.version == Some(Version::Http1),
         payload: route.payload,
         cluster: None,
+        places: None,
         client_hello: route.client_hello.clone(),
         pod: route.pod.clone(),
     };
@@ -183,6 +185,7 @@ async fn open_nested(
         cluster: cluster.clone(),
         port: port.clone(),
         endpoint,
+        places: destination.places.clone(),
     });
 
     let mut _turn = None;
@@ -284,11 +287,12 @@ async fn open_in_best_tunnel(
     loop {
         tried.insert(tunnel.id());
         header.cluster = (tunnel.cluster() != cluster).then(|| cluster.clone());
+        header.places = destination.places.clone().filter(|_| header.cluster.is_some());
 
         // No payload has been sent, so the flow can still move.
         let opened = tokio::select! {
             biased;
-            opened = open_at_peer(upstream, &tunnel, &header, destination.delay) => opened,
+            opened = open_at_peer(upstream, &tunnel, &header, destination) => opened,
             other = wait_for_other_tunnel(tunnels, Request { tried: &tried, ..first }, &tunnel) => {
                 // The silent tunnel may be the only one again later.
                 tried.remove(&tunnel.id());
@@ -299,8 +303,9 @@ async fn open_in_best_tunnel(
 
         match opened {
             Ok(flow) => {
+                let places = destination.places.clone();
                 flow.path
-                    .set_alternative(alternative(upstream, port, tunnel.cluster()));
+                    .set_alternative(alternative(upstream, port, places, tunnel.cluster()));
                 return Ok(flow);
             }
             Err(error) if error.is_of_tunnel() => {
@@ -326,9 +331,9 @@ async fn open_at_peer(
     upstream: &Upstream,
     tunnel: &Tunnel,
     header: &FlowHeader,
-    delay: &Delay,
+    destination: Destination<'_>,
 ) -> Result<AcceptedFlow, OpenError> {
-    let open = |tunnel| open_in_tunnel(tunnel, header, delay);
+    let open = |tunnel| open_in_tunnel(tunnel, header, destination);
 
     if header.cluster.is_none() && header.protocol == Protocol::Tcp {
         replicas::open_at_any(upstream, tunnel, open).await
@@ -340,7 +345,7 @@ async fn open_at_peer(
 async fn open_in_tunnel(
     tunnel: Tunnel,
     header: &FlowHeader,
-    delay: &Delay,
+    destination: Destination<'_>,
 ) -> Result<AcceptedFlow, OpenError> {
     if header.protocol == Protocol::Udp {
         let flow = Box::new(tunnel.open_udp(header).await?);
@@ -351,8 +356,10 @@ async fn open_in_tunnel(
         });
     }
 
-    let delay = delay.clone();
-    let (flow, handling) = tunnel.open_with(header, move || delay.set()).await?;
+    let delay = destination.delay.clone();
+    let (flow, handling) = tunnel
+        .open_with(header, destination.opener, move || delay.set())
+        .await?;
     Ok(AcceptedFlow {
         path: flow.path(),
         backend: Backend::Flow(Box::new(flow)),
