@@ -2,7 +2,7 @@
 //!
 //! - Pure: [`service`] (import → names), [`zone`] (snapshot → [`index`] of names), [`answer`] (question → answer),
 //!   [`fast`] and [`plain`] (packet → query), [`encode`] (answer → packet), [`hop`] (queries to upstreams), [`limit`] (response rate
-//!   limiting).
+//!   limiting), [`taken`] (addresses whose calls another server would get).
 //! - I/O: [`shell`] has the sockets, threads, upstream queries and the feeds from agent and gateway.
 //!
 //! ```text
@@ -31,6 +31,7 @@ pub mod respond;
 mod reverse;
 pub mod service;
 pub mod shell;
+pub mod taken;
 pub mod zone;
 
 pub use shell::run::{Config, Error, Feeds, Section, run, serve};

@@ -4,6 +4,7 @@ mod drills;
 mod forward;
 mod latency;
 mod metrics;
+mod own_servers;
 pub mod run;
 mod tcp;
 #[cfg_attr(

@@ -28,6 +28,7 @@ use super::zones::ZoneUpdater;
 use crate::edns::Transport;
 use crate::limit::Limiter;
 use crate::respond::Responder;
+use crate::taken::TakenPorts;
 use crate::zone::{Zone, ZoneBuilder};
 
 /// Maximum number of UDP threads. With more, the network card is the limit.
@@ -173,7 +174,7 @@ async fn run_server(config: Config, feeds: Feeds, seams: Seams, requested: Shutd
         site,
         section,
         service_ips,
-        layout: _,
+        layout,
     } = config;
     let Section {
         listen,
@@ -266,6 +267,8 @@ async fn run_server(config: Config, feeds: Feeds, seams: Seams, requested: Shutd
     let updater = ZoneUpdater {
         zone: zone.clone(),
         zones,
+        // In a pod, the addresses of imports belong to kube-proxy.
+        taken: (layout == FileLayout::Shared).then(TakenPorts::default),
         snapshots,
         links,
         blocker: snapshot_blocker,

@@ -1,4 +1,4 @@
-//! Rebuilds the zone when the snapshot or the links change.
+//! Rebuilds the zone when the snapshot, the links or the servers of this machine change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,8 @@ use tombolo_daemon::supervise::TaskResult;
 use tombolo_wire::local::{LinkTable, LinksFeed, SnapshotFeed};
 
 use super::metrics::Metrics;
+use super::own_servers::is_taken;
+use crate::taken::TakenPorts;
 use crate::zone::{Zone, ZoneBuilder};
 use tombolo_clusterset::peers::verdicts::{VerdictTracker, Verdicts};
 
@@ -25,10 +27,15 @@ const COALESCE: Duration = Duration::from_millis(10);
 /// Interval between updates of the zone's age metric.
 const AGE_EVERY: Duration = Duration::from_secs(1);
 
+/// How often the ports of all imports are checked for a server of this machine. The gateway tries them as often.
+const REVIEW_EVERY: Duration = Duration::from_secs(2);
+
 /// Publishes a new zone after each change.
 pub(crate) struct ZoneUpdater {
     pub(crate) zone: Arc<ArcSwap<Zone>>,
     pub(crate) zones: ZoneBuilder,
+    /// None if the addresses of imports are not on this machine.
+    pub(crate) taken: Option<TakenPorts>,
     pub(crate) snapshots: SnapshotFeed,
     pub(crate) links: LinksFeed,
     pub(crate) blocker: Blocker,
@@ -42,6 +49,7 @@ impl ZoneUpdater {
         let ZoneUpdater {
             zone,
             mut zones,
+            mut taken,
             snapshots,
             links,
             blocker,
@@ -54,7 +62,15 @@ impl ZoneUpdater {
         let mut current: Option<(Arc<Snapshot>, Verdicts)> = None;
         // The previous zone. It is freed here, and not by the query thread that happens to release it last.
         let mut _previous: Option<Arc<Zone>> = None;
+        let mut review_at = clock.now();
         loop {
+            if let Some(taken) = &mut taken
+                && clock.now() >= review_at
+            {
+                review_at = clock.now() + REVIEW_EVERY;
+                current.take_if(|_| taken.review(is_taken));
+            }
+
             let snapshot = snapshots.borrow_and_update().clone();
             let states = states(&mut links);
             let mut next_change_after = None;
@@ -65,7 +81,10 @@ impl ZoneUpdater {
                     Arc::ptr_eq(old_snapshot, &snapshot) && old_verdicts.has_same_verdicts(&verdicts)
                 });
                 if !is_current {
-                    let new_snapshot = snapshot.clone();
+                    let new_snapshot = match &mut taken {
+                        Some(taken) => Arc::new(taken.filter(&snapshot, is_taken)),
+                        None => snapshot.clone(),
+                    };
                     let new_verdicts = verdicts.clone();
                     let (returned_zones, new_zone) = tokio::task::spawn_blocking(move || {
                         let new_zone = zones.build(&new_snapshot, &new_verdicts);
@@ -83,6 +102,10 @@ impl ZoneUpdater {
                     current = Some((snapshot, verdicts));
                 }
             }
+            let next_review = taken
+                .as_ref()
+                .map(|_| review_at.saturating_duration_since(clock.now()));
+            let next_change_after = next_change_after.into_iter().chain(next_review).min();
             if !wait(&shutdown, &mut snapshots, &mut links, next_change_after, || {
                 let confirmed = current.as_ref().map(|(snapshot, _)| snapshot.confirmed_unix_ms);
                 if let Some(confirmed) = confirmed.filter(|confirmed| *confirmed > 0) {

@@ -13,5 +13,6 @@ mod packets;
 mod reference;
 mod running;
 mod server;
+mod taken;
 mod upstreams;
 mod zones;
