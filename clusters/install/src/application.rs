@@ -75,10 +75,11 @@ impl Service {
         &self.manifest.key
     }
 
-    /// Whether it is a store, and each of several clusters offers its own.
+    /// Whether it is a store or has a disk, and each of several clusters offers its own.
     #[must_use]
     pub fn is_split_store(&self) -> bool {
-        self.is_store() && self.other_exporters + usize::from(self.export.is_some()) > 1
+        (self.is_store() || self.manifest.has_disk)
+            && self.other_exporters + usize::from(self.export.is_some()) > 1
     }
 
     fn is_store(&self) -> bool {
@@ -122,6 +123,10 @@ impl Service {
                 _ if service.kind == ServiceKind::Headless => {
                     Gap::intended("it is headless", "export it, and call its clusterset name")
                 }
+                _ if service.is_held_by_disk() => Gap::intended(
+                    "its pods write to a disk of this cluster",
+                    format!("if that is only a cache, {include}"),
+                ),
                 (Some(FAILOVER_LOCAL), _) => Gap::intended("its annotation keeps it local", include),
                 (Some(_), _) => Gap::open("its annotation has an unknown value", include),
                 (None, port) => Gap::open(

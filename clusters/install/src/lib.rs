@@ -15,6 +15,7 @@ pub mod application;
 pub mod brokers;
 pub mod capture_probe;
 pub mod certificate;
+mod changed_exports;
 mod changed_policies;
 pub mod cloud;
 pub mod definitions;

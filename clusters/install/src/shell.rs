@@ -6,7 +6,7 @@ pub mod apply;
 pub mod authority;
 pub mod brokers;
 pub mod capture;
-pub mod changed_policies;
+pub mod changes;
 pub mod cluster;
 mod copies;
 mod definitions;

@@ -2,6 +2,7 @@
 
 mod cluster_wide;
 pub mod confirmations;
+mod disks;
 mod enforcement;
 pub mod entries;
 mod failover;
@@ -30,6 +31,9 @@ use crate::api::plural;
 use crate::api::well_known::GATEWAY_SERVICE;
 use crate::objects::{Observed, OwnService, OwnSlice, Role};
 use crate::observe::InvalidObject;
+use crate::scrapes::ServiceMonitor;
+use disks::Disks;
+pub use disks::{DISK_LABEL, Workload};
 use entries::{
     CachedExport, CachedImport, CachedNamespace, CachedNode, CachedPod, CachedProperty, CachedService,
     CachedSlice,
@@ -113,6 +117,8 @@ pub struct Cache {
     pods: Store<CachedPod>,
     /// Labels of all pods.
     pod_labels: Store<PodLabels>,
+    disks: Disks,
+    monitors: Store<ServiceMonitor>,
     /// What sidecars have confirmed.
     pub confirmations: confirmations::Confirmations,
     cidrs: Store<Vec<IpFamily>>,
@@ -153,6 +159,8 @@ impl Cache {
             ending_nodes: BTreeSet::new(),
             pods: Store::default(),
             pod_labels: Store::default(),
+            disks: Disks::default(),
+            monitors: Store::default(),
             confirmations: confirmations::Confirmations::default(),
             cidrs: Store::default(),
             properties: Store::default(),
@@ -188,11 +196,15 @@ impl Cache {
             ("clusterproperties", self.properties.is_synced()),
             ("configmaps", self.released.is_synced()),
             ("sidecar-settings", self.sidecar_settings.is_synced()),
+            ("servicemonitors", self.monitors.is_synced()),
         ];
+        let workloads = self.disks.workloads.iter();
+        let workloads = workloads.map(|(kind, store)| (kind.plural(), store.is_synced()));
         let policies = self.policies.iter();
         let policies = policies.map(|(kind, store)| (plural(*kind), store.is_synced()));
         kinds
             .into_iter()
+            .chain(workloads)
             .chain(policies)
             .filter(|(_, synced)| !synced)
             .map(|(kind, _)| kind)
@@ -245,6 +257,14 @@ impl Cache {
     }
 
     fn service_changed(&mut self, changed: &ObjectChange<CachedService>, effects: &mut Effects) {
+        let known = self.services.get(&changed.id).or(changed.before.as_ref());
+        if let Some(key) = known
+            .and_then(CachedService::of_user)
+            .map(|service| service.key.clone())
+        {
+            self.review_disk(&key, effects);
+        }
+
         let now = self.services.get(&changed.id);
         for (seen, present) in [(changed.before.as_ref(), false), (now, true)] {
             let Some(CachedService::Own(own)) = seen else {
@@ -431,6 +451,8 @@ impl Cache {
         self.nodes.set_synced();
         self.pods.set_synced();
         self.pod_labels.set_synced();
+        self.disks.workloads.values_mut().for_each(Store::set_synced);
+        self.monitors.set_synced();
         self.cidrs.set_synced();
         self.properties.set_synced();
         self.released.set_synced();

@@ -381,7 +381,7 @@ impl Server {
             }
             Action::ApplyExportStatus { .. }
             | Action::CreateExport { .. }
-            | Action::DeleteExport(_)
+            | Action::DeleteExport { .. }
             | Action::ApplyProperty { .. }
             | Action::ApplyReleasedPorts { .. }
             | Action::ApplySidecarSettings(_)

@@ -3,7 +3,7 @@
 //! - Pure: [`api`] (resource types, names, labels), [`observe`] (Kubernetes objects → the agent's manifests), [`objects`]
 //!   (Tombolo's own objects), [`cache`] (objects that the watches delivered), [`desired`] (objects that should exist),
 //!   [`plan`] (writes that turn observed into desired), [`queue`] (work queue), [`reconciler`] (the state of one replica),
-//!   [`notices`] (nodes that end soon), [`peers`] (nodes that have died), [`ports`] (gateway ports), [`pod_tokens`] (whom tokens belong to), [`leader`] (leader election), [`name_check`] (whether pods resolve names), [`rejoin`] (what to run when the certificate has expired),
+//!   [`disks`] and [`scrapes`] (what limits the failover of a Service), [`notices`] (nodes that end soon), [`peers`] (nodes that have died), [`ports`] (gateway ports), [`pod_tokens`] (whom tokens belong to), [`leader`] (leader election), [`name_check`] (whether pods resolve names), [`rejoin`] (what to run when the certificate has expired),
 //!   [`node_mode`] (the pods of each node, and their tickets), [`scaling`] (replica floors), [`stored_state`] (what new replicas start from without a broker).
 //! - I/O: [`shell`].
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
@@ -16,6 +16,7 @@ pub mod api;
 pub mod cache;
 pub mod conditions;
 pub mod desired;
+pub mod disks;
 pub mod failure;
 #[cfg(test)]
 mod fixtures;
@@ -34,6 +35,7 @@ pub mod queue;
 pub mod reconciler;
 pub mod rejoin;
 pub mod scaling;
+pub mod scrapes;
 pub mod shell;
 pub mod stored_state;
 

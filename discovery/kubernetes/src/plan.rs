@@ -110,7 +110,12 @@ pub enum Action {
         service_uid: String,
     },
     /// Delete such a ServiceExport, if the API server confirms that the label no longer asks for it.
-    DeleteExport(ServiceKey),
+    DeleteExport {
+        /// The Service.
+        key: ServiceKey,
+        /// Whether its pods have a disk. The Service does not show that.
+        has_disk: bool,
+    },
     /// Update the conditions of a ServiceExport.
     ApplyExportStatus {
         /// The ServiceExport.
@@ -170,7 +175,7 @@ impl Action {
             Self::DeleteSlice { .. } => "delete_slice",
             Self::DeleteInvalidSlice { .. } => "clear_stray",
             Self::CreateExport { .. } => "create_export",
-            Self::DeleteExport(_) => "delete_export",
+            Self::DeleteExport { .. } => "delete_export",
             Self::ApplyExportStatus { .. } => "apply_export_status",
             Self::ApplyProperty { .. } => "apply_property",
             Self::ApplyReleasedPorts { .. } => "apply_released_ports",

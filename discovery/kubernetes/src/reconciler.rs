@@ -37,7 +37,7 @@ use tombolo_discovery::platform::{AssignmentProblem, ClusterProblem, OwnGateways
 use tombolo_traffic::Kind;
 
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport};
-use crate::cache::{Cache, Effects, WorkItem};
+use crate::cache::{Cache, Effects, WorkItem, Workload};
 use crate::desired::{ClusterSettings, OwnPod};
 use crate::failure::Failure;
 use crate::peers::Peer;
@@ -96,6 +96,8 @@ pub enum Observation {
     Node(Box<Event<Node>>),
     Pod(Box<Event<Pod>>),
     PodLabels(Box<Event<PartialObjectMeta<Pod>>>),
+    Workload(Workload, Box<Event<PartialObjectMeta<Pod>>>),
+    ServiceMonitor(Box<Event<DynamicObject>>),
     RunningSidecars(Box<Event<PartialObjectMeta<Pod>>>),
     Cidr(Box<Event<ServiceCIDR>>),
     Property(Box<Event<ClusterProperty>>),
@@ -274,6 +276,8 @@ impl Reconciler {
             }
             Observation::Pod(event) => self.cache.pod_event(*event, &mut effects),
             Observation::PodLabels(event) => self.cache.pod_labels_event(*event, &mut effects),
+            Observation::Workload(kind, event) => self.cache.workload_event(kind, *event, &mut effects),
+            Observation::ServiceMonitor(event) => self.cache.monitor_event(*event, &mut effects),
             Observation::RunningSidecars(event) => self
                 .cache
                 .confirmations

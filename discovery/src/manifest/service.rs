@@ -64,6 +64,8 @@ pub struct ServiceManifest {
     pub failover: Option<String>,
     /// Whether its namespace has the label for failover.
     pub is_in_labelled_namespace: bool,
+    /// Whether its pods mount a writable claim. None in files does.
+    pub has_disk: bool,
     /// Whether it belongs to an ingress or egress gateway. None in files does.
     pub is_of_gateway: bool,
     /// The ingress gateway behind it, if that has a health path. None in files.
@@ -82,9 +84,19 @@ impl ServiceManifest {
     pub fn fails_over_if(&self, is_labelled: bool) -> bool {
         let has_opted_in = match self.failover.as_deref() {
             Some(value) => value == FAILOVER_CLUSTERSET,
-            None => is_labelled && !self.is_of_gateway && self.ports.iter().all(is_http),
+            None => is_labelled && !self.has_disk && self.suits_label(),
         };
         has_opted_in && self.kind == ServiceKind::ClusterIp
+    }
+
+    /// Whether the label would let it fail over, but for its disk.
+    #[must_use]
+    pub fn is_held_by_disk(&self) -> bool {
+        self.has_disk && self.failover.is_none() && self.kind == ServiceKind::ClusterIp && self.suits_label()
+    }
+
+    fn suits_label(&self) -> bool {
+        !self.is_of_gateway && self.ports.iter().all(is_http)
     }
 }
 
@@ -230,6 +242,7 @@ impl<Text: Default + Into<String>> Raw<Text> {
             cluster_ips: cluster_ip.into_iter().collect(),
             external_ips: Vec::new(),
             is_in_labelled_namespace: false,
+            has_disk: false,
             is_of_gateway: false,
             ingress: None,
             ip_families,

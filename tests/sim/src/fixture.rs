@@ -104,6 +104,7 @@ pub fn change(manifests: &mut Manifests, number: usize, rng: &mut StdRng) -> Str
         traffic_distribution: String::new(),
         failover: None,
         is_in_labelled_namespace: false,
+        has_disk: false,
         is_of_gateway: false,
         ingress: None,
     };

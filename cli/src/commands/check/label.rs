@@ -42,7 +42,7 @@ pub(super) fn text(items: &[LabelItem]) -> Option<String> {
     (!items.is_empty()).then(|| {
         format!(
             "{}\nA service that fails over uses the data of the other cluster. \
-             If one keeps data itself, annotate it with tombolo.io/failover=local first.\n\
+             If one keeps data without a claim, annotate it with tombolo.io/failover=local first.\n\
              `deniedNamespaces`, reservations and `writeExports: false` can still prevent these exports.",
             table(
                 ["SERVICE", "IN", "WITH THE LABEL tombolo.io/failover=clusterset"],

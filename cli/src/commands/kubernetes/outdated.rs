@@ -6,7 +6,7 @@ use anyhow::Result;
 use tombolo_install::brokers::Installed;
 use tombolo_install::outdated::{BrokerReply, Evidence};
 use tombolo_install::preflight::{Finding, Verdict, verdict};
-use tombolo_install::shell::changed_policies::changed_policies;
+use tombolo_install::shell::changes::changes;
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_install::shell::error::Error;
 use tombolo_install::shell::join::{JoinReport, JoinRequest, join};
@@ -37,7 +37,7 @@ pub(super) async fn replace_release(
     };
     let mut checks = evidence.findings();
     if from.is_of_earlier_series() {
-        checks.extend(changed_policies(cluster).await);
+        checks.extend(changes(cluster).await);
     }
 
     let mut progress = ProgressLines {

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, Pod, Service as ServiceObject};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, ListParams};
@@ -14,13 +16,17 @@ use tombolo_clusterset::model::policy::FAILOVER_LABEL;
 use tombolo_clusterset::{Namespace, Readiness, ServiceKey};
 use tombolo_kubernetes::api::well_known::{EDGE_LABEL, SLICE_MANAGED_BY, SLICE_MANAGER};
 use tombolo_kubernetes::api::{ServiceExport, ServiceImport};
+use tombolo_kubernetes::disks::{Labels, MayHaveDisk, selects};
 use tombolo_kubernetes::observe::{self, ServiceKind};
 
 use super::cluster::Cluster;
-use super::error::{Error, is_absent};
+use super::error::{Error, is_absent, is_forbidden};
 use super::list;
 use crate::application::{Application, Service};
 use crate::meshed::pod::is_ending;
+
+/// So many namespaces are read at once. Each takes three lists.
+const NAMESPACES_AT_ONCE: usize = 8;
 
 /// The namespace `only`, or else those that export a Service or have opted in to failover.
 ///
@@ -30,15 +36,25 @@ pub async fn applications(cluster: &Cluster, only: Option<&Namespace>) -> Result
     let of_service = |service: ServiceObject| {
         let manifest = observe::service(&service).ok()?;
         let is_of_user = !observe::is_own_service(&service.metadata) && !manifest.is_of_gateway;
-        (is_of_user && manifest.kind != ServiceKind::ExternalName).then_some(manifest)
+        let selector = service.spec.and_then(|spec| spec.selector).unwrap_or_default();
+        (is_of_user && manifest.kind != ServiceKind::ExternalName).then_some((manifest, selector))
     };
     let (namespaces, services) =
         tokio::try_join!(namespaces(cluster, only), all(cluster, only, "", of_service))?;
 
     let mut found = BTreeMap::from_iter(namespaces.into_iter().map(|one| (one.namespace.clone(), one)));
-    for mut manifest in services {
+    let is_relevant = |one: &&Application| only.is_some() || one.is_labelled();
+    let disks = disks(
+        cluster,
+        found.values().filter(is_relevant).map(|one| &one.namespace),
+    )
+    .await?;
+
+    for (mut manifest, selector) in services {
         if let Some(application) = found.get_mut(&manifest.key.namespace) {
             manifest.is_in_labelled_namespace = application.is_labelled();
+            let mut with_disk = disks.get(&application.namespace).into_iter().flatten();
+            manifest.has_disk = with_disk.any(|labels| selects(&selector, labels));
             application.services.push(Service {
                 manifest,
                 export: None,
@@ -60,6 +76,44 @@ pub async fn applications(cluster: &Cluster, only: Option<&Namespace>) -> Result
     Ok(found)
 }
 
+/// The labels of the pods with a disk in each of `namespaces`, also of those that a workload would create.
+async fn disks<'n>(
+    cluster: &Cluster,
+    namespaces: impl Iterator<Item = &'n Namespace>,
+) -> Result<BTreeMap<Namespace, Vec<Labels>>, Error> {
+    let of_namespace = async |namespace: &Namespace| {
+        let (pods, deployments, sets) = tokio::try_join!(
+            with_disk::<Pod>(cluster, namespace),
+            with_disk::<Deployment>(cluster, namespace),
+            with_disk::<StatefulSet>(cluster, namespace)
+        )?;
+        Ok((namespace.clone(), [pods, deployments, sets].concat()))
+    };
+
+    let lists = Vec::from_iter(namespaces.map(of_namespace));
+    stream::iter(lists)
+        .buffer_unordered(NAMESPACES_AT_ONCE)
+        .try_collect()
+        .await
+}
+
+/// A user who may not list a kind still learns everything else.
+async fn with_disk<K>(cluster: &Cluster, namespace: &Namespace) -> Result<Vec<Labels>, Error>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + MayHaveDisk
+        + Clone
+        + DeserializeOwned
+        + Debug,
+{
+    let api = Api::<K>::namespaced(cluster.client(), namespace.as_str());
+
+    match list::all(&api, ListParams::default(), |object| object.labels_with_disk()).await {
+        Err(error) if is_forbidden(&error) => Ok(Vec::new()),
+        found => found.map_err(|error| Error::api(format!("list the {}", K::plural(&())), &error)),
+    }
+}
+
 /// Adds what this cluster exports, and what the others offer to it.
 async fn add_exports(
     cluster: &Cluster,
@@ -76,14 +130,11 @@ async fn add_exports(
         let key = observe::key("ServiceImport", &import.metadata).ok()?;
         Some((key, import.status?.clusters.len()))
     };
-    // The agent lists other clusters as terminating while a local pod is ready.
+    // While a local pod is ready, the agent lists other clusters as terminating, or leaves their slices empty.
     let of_slice = |slice: EndpointSlice| {
         let found = observe::slice(&slice).ok()??;
-        let serves = found
-            .slice
-            .endpoints
-            .iter()
-            .any(|one| one.readiness != Readiness::NotReady);
+        let endpoints = &found.slice.endpoints;
+        let serves = endpoints.is_empty() || endpoints.iter().any(|one| one.readiness != Readiness::NotReady);
         serves.then_some((found.service, found.slice.ports))
     };
     let of_agent = format!("{SLICE_MANAGED_BY}={SLICE_MANAGER}");

@@ -13,12 +13,14 @@ use tombolo_discovery::manifest::{ExportManifest, ServiceManifest, SliceManifest
 
 use crate::api::well_known::{EDGE_LABEL, LEAVING, MANAGED_BY, NODE_REGION, NODE_ZONE, TOMBOLO};
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport, about};
+use crate::disks::Labels;
 use crate::notices::has_notice;
 use crate::objects::{
     ObjectIdentity, Observed, OwnImport, OwnImportStatus, OwnService, OwnSlice, SelectedPods, export,
 };
 use crate::observe::{self, InvalidObject, annotation, is_own_service, is_own_slice, label};
 use crate::peers::SILENT_REASON;
+use crate::scrapes::invites_scrapes;
 
 /// A cached Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +33,10 @@ pub enum CachedService {
         pods: Option<Box<SelectedPods>>,
         /// The Gateway for which the edge controller has made it.
         edge: Option<Box<str>>,
+        /// ServiceMonitors select by them.
+        labels: Labels,
+        /// See [`invites_scrapes`].
+        invites_scrapes: bool,
         /// None while it is being deleted.
         uid: Option<Box<str>>,
     },
@@ -55,6 +61,8 @@ impl CachedService {
             manifest: Box::new(observe::service(service)?),
             pods: pods.map(Box::new),
             edge: edge_of(service).map(Box::from),
+            labels: meta.labels.clone().unwrap_or_default(),
+            invites_scrapes: invites_scrapes(service),
             uid: uid.map(Box::from),
         }))
     }

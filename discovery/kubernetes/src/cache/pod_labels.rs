@@ -16,6 +16,7 @@ use tombolo_discovery::manifest::SliceManifest;
 use super::entries::UserSlice;
 use super::store::ObjectId;
 use super::{Cache, Effects, id_of};
+use crate::disks::Labels;
 
 /// The labels of one pod in a single text, because a cluster may have more than 10,000 pods: a line `NAME=VALUE` for each. Neither
 /// part of a label can contain `=` or a line break.
@@ -47,20 +48,33 @@ impl PodLabels {
     }
 
     pub(super) fn opts_out(&self) -> bool {
-        self.0
-            .lines()
-            .any(|line| line.split_once('=') == Some((MESH_LABEL, DISABLED)))
+        self.pairs().any(|pair| pair == (MESH_LABEL, DISABLED))
     }
 
     pub(super) fn has(&self, label: &str) -> bool {
-        let mut labels = self.0.lines().filter_map(|line| line.split_once('='));
-        labels.any(|(name, _)| name == label)
+        self.pairs().any(|(name, _)| name == label)
+    }
+
+    pub(super) fn is_selected_by(&self, selector: &Labels) -> bool {
+        let has = |(name, value): (&String, &String)| {
+            self.pairs().any(|pair| pair == (name.as_str(), value.as_str()))
+        };
+        selector.iter().all(has)
+    }
+
+    pub(super) fn all(&self) -> Labels {
+        self.pairs()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
+    }
+
+    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(|line| line.split_once('='))
     }
 
     /// The labels in `names`.
     fn select(&self, names: &BTreeSet<String>) -> BTreeMap<String, String> {
-        let labels = self.0.lines().filter_map(|line| line.split_once('='));
-        labels
+        self.pairs()
             .filter(|(name, _)| names.contains(*name))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect()
@@ -73,6 +87,10 @@ impl Cache {
         let changed = self
             .pod_labels
             .apply_event(event, |pod| Some(PodLabels::read(pod, self.has_node_mode)));
+        for changed in &changed {
+            self.note_disk_of_pod(&changed.id, effects);
+        }
+
         if !self.initial_reported {
             return;
         }

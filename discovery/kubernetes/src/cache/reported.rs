@@ -132,6 +132,7 @@ impl Cache {
         }
         self.initial_reported = true;
         self.refresh_policy_labels();
+        self.find_all_disks();
         let policies = self.usable_policies();
         let mut manifests = Manifests {
             policies: policies

@@ -1,4 +1,10 @@
 //! The slices that let the name of a user's Service fail over to other clusters. The Service itself is never changed.
+//!
+//! While a local endpoint is ready, the slices are *dormant*: their endpoints are terminating. kube-proxy then uses them with the same
+//! change of its rules that removes the last local one. A further write of the agent would wait for its next change, which follows
+//! after 1 s by default, and after 10 s on GKE.
+//!
+//! Prometheus scrapes dormant endpoints too. So the slices of a scraped Service are empty instead.
 
 use tombolo_clusterset::model::endpoint::IpFamily;
 use tombolo_clusterset::{ClusterId, Import, Readiness, ServicePort};
@@ -16,6 +22,16 @@ pub struct FailoverService<'a> {
     pub families: &'a [IpFamily],
     /// Whether one of its own endpoints is ready.
     pub has_ready_endpoint: bool,
+    /// Whether Prometheus may scrape its endpoints.
+    pub is_scraped: bool,
+}
+
+impl FailoverService<'_> {
+    /// Whether its slices must name no other cluster now.
+    #[must_use]
+    pub fn hides_other_clusters(self) -> bool {
+        self.is_scraped && self.has_ready_endpoint
+    }
 }
 
 /// What to do if [`lacks_ports`] holds.
@@ -38,7 +54,7 @@ pub fn lacks_ports(service: FailoverService<'_>, import: &Import, own: &ClusterI
 }
 
 /// The copy of `remote` for the user's Service. `remote` is a slice of the derived Service with endpoints for another cluster.
-/// Ports match by protocol and number. None if no port does.
+/// Ports match by protocol and number. None if no port does, or if `remote` has no endpoint.
 #[must_use]
 pub fn copy_for(
     service: FailoverService<'_>,
@@ -57,7 +73,7 @@ pub fn copy_for(
         Some(port)
     };
     let ports: Vec<OwnPort> = remote.ports.iter().filter_map(renamed).collect();
-    // kube-proxy uses terminating endpoints when no ready one is left, without waiting for the agent.
+
     let as_fallback = |endpoint: &OwnEndpoint| OwnEndpoint {
         readiness: match service.has_ready_endpoint {
             true => Readiness::Terminating,
@@ -67,12 +83,19 @@ pub fn copy_for(
         has_zone_hint: false,
         ..endpoint.clone()
     };
-    (!ports.is_empty() && service.families.contains(&remote.family)).then(|| OwnSlice {
+    let listed = remote
+        .endpoints
+        .iter()
+        .filter(|_| !service.hides_other_clusters());
+
+    let is_useful =
+        !ports.is_empty() && !remote.endpoints.is_empty() && service.families.contains(&remote.family);
+    is_useful.then(|| OwnSlice {
         name: failover_slice(&remote.name),
         source: None,
         consumer: Consumer::Service(import.key.name.to_string()),
         ports,
-        endpoints: remote.endpoints.iter().map(as_fallback).collect(),
+        endpoints: listed.map(as_fallback).collect(),
         ..remote.clone()
     })
 }

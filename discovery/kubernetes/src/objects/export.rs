@@ -48,8 +48,8 @@ pub fn has_failover_label(namespace: &Namespace) -> bool {
 
 /// Whether the label of `namespace` asks for an export of `service`.
 #[must_use]
-pub fn is_wanted(namespace: &Namespace, service: &Service) -> bool {
+pub fn is_wanted(namespace: &Namespace, service: &Service, has_disk: bool) -> bool {
     has_failover_label(namespace)
         && !is_own_service(&service.metadata)
-        && observe::service(service).is_ok_and(|service| service.fails_over_if(true))
+        && observe::service(service).is_ok_and(|service| service.fails_over_if(!has_disk))
 }

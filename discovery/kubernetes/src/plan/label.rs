@@ -1,6 +1,11 @@
 //! Creates and deletes the ServiceExport that the label of a namespace asks for.
 
-use super::{Action, PlanInput};
+use super::{Action, PlanInput, unix_ms};
+use crate::cache::entries::CachedExport;
+
+/// A tool often creates a Service just before its workload, so the label exports it for a moment. Nobody depends on an export that
+/// is younger than this, and has no ready pod.
+const NEW_EXPORT_MS: u64 = 10 * 60 * 1_000;
 
 /// A user's Service, as far as its export depends on it.
 #[derive(Debug, Clone, Copy)]
@@ -9,6 +14,10 @@ pub struct Owner<'a> {
     pub uid: &'a str,
     /// Whether the label of its namespace asks for an export.
     pub needs_export: bool,
+    /// Whether it would, but for the disk of the Service.
+    pub is_held_by_disk: bool,
+    /// Whether one of its own endpoints is ready.
+    pub has_ready_endpoint: bool,
 }
 
 /// Without the Service, nothing is deleted here. Kubernetes deletes an export with its owner.
@@ -21,7 +30,32 @@ pub(super) fn export_write(input: &PlanInput<'_>) -> Option<Action> {
             key,
             service_uid: owner.uid.to_owned(),
         }),
-        (false, Some(export)) if export.is_ours => Some(Action::DeleteExport(key)),
+        (false, Some(export)) if owner.is_held_by_disk && may_be_needed(input, owner, export) => None,
+        (false, Some(export)) if export.is_ours => Some(Action::DeleteExport {
+            key,
+            has_disk: owner.is_held_by_disk,
+        }),
         _ => None,
     }
+}
+
+/// Whether other clusters may call the export of a Service with a disk, and have no other one. A single export splits no data.
+fn may_be_needed(input: &PlanInput<'_>, owner: Owner<'_>, export: &CachedExport) -> bool {
+    let is_new =
+        (export.manifest.created_ms).is_some_and(|created| unix_ms(input.now) < created + NEW_EXPORT_MS);
+    if is_new && !owner.has_ready_endpoint {
+        return false;
+    }
+
+    let snapshot = &input.view.snapshot;
+    let import = input.view.imports.get(input.key);
+    let has_other = import.is_some_and(|state| {
+        state
+            .import
+            .clusters
+            .keys()
+            .any(|cluster| *cluster != snapshot.cluster)
+    });
+
+    !(snapshot.fresh && has_other)
 }

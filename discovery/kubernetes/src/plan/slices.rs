@@ -10,7 +10,7 @@ use tombolo_discovery::detour::Detour;
 use tombolo_discovery::platform::ImportState;
 
 use super::{Action, PlanInput, ReplicaRole, delete_slice, gateway_ports, is_headless, port_names};
-use crate::desired::failover::copy_for;
+use crate::desired::failover::{FailoverService, copy_for};
 use crate::desired::gateway_union::{is_union, unite};
 use crate::desired::is_directly_reachable;
 use crate::desired::locality::remote_is_fallback;
@@ -68,7 +68,10 @@ pub(super) fn plan(input: &PlanInput<'_>, state: &ImportState, replica_role: &Re
         };
         let writer = writer(input, state, subject);
         plan.local_slices_differ |= writer == Writer::Leader { local: true };
-        if !may_write(writer, replica_role) {
+        // A failover must not wait for a leader that has died with the last local pod.
+        let fills = observed.is_some_and(|observed| observed.object.endpoints.is_empty())
+            && is_of_own_name(input, subject);
+        if !(may_write(writer, replica_role) || (fills && desired_slice.is_some())) {
             continue;
         }
         let withdraws = observed.is_some_and(|observed| {
@@ -213,18 +216,25 @@ fn closed_slices(input: &PlanInput<'_>, state: &ImportState, open: &[OwnSlice]) 
         state.import.clusters.contains_key(cluster) || *cluster == input.view.snapshot.cluster
     };
 
+    // Cilium keeps the connections of an address that another Service still has, here the derived one.
+    let is_hidden = |slice: &OwnSlice| {
+        is_of_own_name(input, slice) && input.failover.is_some_and(FailoverService::hides_other_clusters)
+    };
+
     let observed = input.owned.slices.values().map(|observed| &observed.object);
-    let kept = observed.filter(|slice| {
-        slice
-            .pod
-            .as_ref()
-            .is_some_and(|pod| input.living_pods.contains(pod))
-            && matches!(slice.consumer, Consumer::Service(_))
-            && !names.contains(&slice.name)
-            && !open.contains(&(&slice.consumer, &slice.pod, slice.family))
-            && slice.source.as_ref().is_none_or(is_exporter)
-            && is_needed(input, state, slice)
-    });
+    let kept = observed
+        .filter(|slice| !slice.endpoints.is_empty() && !is_hidden(slice))
+        .filter(|slice| {
+            slice
+                .pod
+                .as_ref()
+                .is_some_and(|pod| input.living_pods.contains(pod))
+                && matches!(slice.consumer, Consumer::Service(_))
+                && !names.contains(&slice.name)
+                && !open.contains(&(&slice.consumer, &slice.pod, slice.family))
+                && slice.source.as_ref().is_none_or(is_exporter)
+                && is_needed(input, state, slice)
+        });
 
     let close = |slice: &OwnSlice| {
         let mut closed = slice.closed();
@@ -255,6 +265,11 @@ fn failover_copies(
     remote
         .filter_map(|slice| copy_for(service, inputs.import, inputs.port_names, slice))
         .collect()
+}
+
+/// Whether `slice` belongs to the user's Service.
+fn is_of_own_name(input: &PlanInput<'_>, slice: &OwnSlice) -> bool {
+    matches!(&slice.consumer, Consumer::Service(service) if service == input.key.name.as_str())
 }
 
 /// Whether the direct ways to the endpoints may be closed: the import needs a detour, and a gateway is listed for it.
@@ -319,7 +334,7 @@ fn is_needed(input: &PlanInput<'_>, state: &ImportState, slice: &OwnSlice) -> bo
         }
         // The replicas end a detour at slightly different times. Each removes its own slice.
         (Some(source), _) if *source == input.view.snapshot.cluster => state.detour != Detour::Off,
-        (None, Consumer::Service(service)) if service == input.key.name.as_str() => input.failover.is_some(),
+        (None, _) if is_of_own_name(input, slice) => input.failover.is_some(),
         (Some(source), _) => state.import.clusters.contains_key(source) && is_behind_gateways(source),
         (None, Consumer::Service(service)) => state.required.stand_ins.keys().any(|(cluster, endpoint)| {
             crate::api::well_known::stand_in(input.key, cluster, *endpoint) == *service

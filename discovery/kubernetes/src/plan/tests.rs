@@ -69,6 +69,7 @@ impl Replica {
                 ports: &ports,
                 families: &[tombolo_clusterset::model::endpoint::IpFamily::V4],
                 has_ready_endpoint: false,
+                is_scraped: false,
             }),
         };
         let mut replica_role = if self.leads {
@@ -130,7 +131,7 @@ fn describe(action: &Action) -> String {
         Action::DeleteInvalidSlice { id, .. } => format!("-invalid {}", id.name),
         Action::ApplyExportStatus { .. } => "+export".into(),
         Action::CreateExport { .. } => "+label export".into(),
-        Action::DeleteExport(_) => "-label export".into(),
+        Action::DeleteExport { .. } => "-label export".into(),
         Action::ApplyProperty { .. } => "+property".into(),
         Action::ApplyReleasedPorts { .. } => "+released".into(),
         Action::ApplySidecarSettings(_) => "+settings".into(),

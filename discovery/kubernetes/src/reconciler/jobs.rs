@@ -206,6 +206,8 @@ impl Reconciler {
             owner: uid.map(|uid| Owner {
                 uid,
                 needs_export: self.cache.needs_export(key),
+                is_held_by_disk: self.cache.is_held_by_disk(key),
+                has_ready_endpoint: self.cache.has_ready_endpoint(key),
             }),
             owned: self.cache.owned_objects(key),
             export: self.cache.cached_export(key),

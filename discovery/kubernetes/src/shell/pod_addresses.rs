@@ -18,14 +18,11 @@ use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::at;
 use tombolo_discovery::manifest::PodManifest;
 
-use super::watches::{PODS_WITH_ADDRESS, WATCH_SECONDS};
+use super::watches::{PAGE_SIZE, PODS_WITH_ADDRESS, WATCH_SECONDS};
 
 /// First and longest delay before the pods are listed again. A list is expensive for the API server.
 const RETRY_BASE: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(15);
-
-/// Pods in one page of a list. The API server sends whole pods, each of about 10 KB.
-pub(super) const PAGE_SIZE: u32 = 250;
 
 /// The fields of a pod that are kept. The environment of its containers is not among them.
 #[derive(Debug, Clone, Deserialize)]

@@ -5,11 +5,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace as ApiNamespace, Node, Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::core::{DynamicObject, PartialObjectMeta, Status};
+use kube::core::{DynamicObject, PartialObjectMeta, PartialObjectMetaExt, Status};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
@@ -25,7 +26,10 @@ use crate::api::plural;
 use crate::api::well_known::{IDENTITY_SECRET, RELEASED_PORTS};
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport};
 use crate::cache::policies::{policy_kinds, resource};
+use crate::cache::{DISK_LABEL, Workload};
+use crate::disks::{Labels, MayHaveDisk};
 use crate::reconciler::Observation;
+use crate::scrapes::service_monitors;
 
 /// First delay before a broken watch is retried. A restarted API server is back within seconds.
 const RETRY_BASE: Duration = Duration::from_millis(100);
@@ -43,6 +47,9 @@ pub const WATCH_SECONDS: u32 = 45;
 
 /// Selects the pods that can have an address.
 pub(super) const PODS_WITH_ADDRESS: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
+
+/// Pods in one page of a list. The API server sends whole pods, each of about 10 KB.
+pub(super) const PAGE_SIZE: u32 = 250;
 
 /// Maximum number of watch messages that wait for the controller. Beyond that, the watches stop reading.
 pub(super) const QUEUE_MAX: usize = 1_024;
@@ -145,17 +152,34 @@ pub(super) fn start(
         is_optional: true,
         ..watch.clone()
     };
-    let pod_labels = Api::<PartialObjectMeta<Pod>>::all(new_client());
-    let wrap = |event: Event<PartialObjectMeta<Pod>>| {
-        let event = event.modify(keep_labels);
+    let whole = all.clone().page_size(PAGE_SIZE);
+    let wrap = |event| {
+        let event = reduce(event, labels_of_pod).modify(keep_labels);
         WatchMessage::Event(Observation::PodLabels(Box::new(event)))
     };
-    tasks.spawn(optional.clone().run(
-        "pod-labels",
-        pod_labels,
-        all.clone().fields(PODS_WITH_ADDRESS),
-        wrap,
+    let with_address = whole.clone().fields(PODS_WITH_ADDRESS);
+    tasks.spawn(
+        optional
+            .clone()
+            .run("pod-labels", Api::all(new_client()), with_address, wrap),
+    );
+    tasks.spawn(optional.clone().run_for_disks::<Deployment>(
+        Workload::Deployment,
+        new_client(),
+        whole.clone(),
     ));
+    tasks.spawn(
+        optional
+            .clone()
+            .run_for_disks::<StatefulSet>(Workload::StatefulSet, new_client(), whole),
+    );
+    let monitors = Api::<DynamicObject>::all_with(new_client(), &service_monitors());
+    let wrap = |event| WatchMessage::Event(Observation::ServiceMonitor(Box::new(event)));
+    tasks.spawn(
+        optional
+            .clone()
+            .run("servicemonitors", monitors, all.clone(), wrap),
+    );
     let sidecars = Api::<PartialObjectMeta<Pod>>::all(new_client());
     let running = all.clone().labels(SIDECAR_LABEL).fields("status.phase=Running");
     let wrap = |event: Event<PartialObjectMeta<Pod>>| {
@@ -176,6 +200,33 @@ pub(super) fn start(
     let wrap = |event| WatchMessage::Identity(Box::new(event));
     tasks.spawn(watch.run("secrets", identity, named(IDENTITY_SECRET), wrap));
     tasks
+}
+
+/// The same event with only the `metadata` of its object.
+fn reduce<K>(event: Event<K>, metadata: impl Fn(K) -> ObjectMeta) -> Event<PartialObjectMeta<Pod>> {
+    let reduced = |object| metadata(object).into_response_partial();
+
+    match event {
+        Event::Init => Event::Init,
+        Event::InitApply(object) => Event::InitApply(reduced(object)),
+        Event::InitDone => Event::InitDone,
+        Event::Apply(object) => Event::Apply(reduced(object)),
+        Event::Delete(object) => Event::Delete(reduced(object)),
+    }
+}
+
+fn labels_of_pod(pod: Pod) -> ObjectMeta {
+    ObjectMeta {
+        labels: marked_labels(&pod).or(pod.metadata.labels),
+        ..pod.metadata
+    }
+}
+
+/// The labels of the pods of `object` with [`DISK_LABEL`]. None if they have no disk.
+fn marked_labels(object: &impl MayHaveDisk) -> Option<Labels> {
+    let mut labels = object.labels_with_disk()?;
+    labels.insert(DISK_LABEL.to_owned(), String::new());
+    Some(labels)
 }
 
 /// Removes what the cache does not need of a pod. A message waits for each of ten thousand pods.
@@ -213,6 +264,22 @@ struct Watch {
 }
 
 impl Watch {
+    /// Watches the workloads of `kind` for the disks of their pods.
+    async fn run_for_disks<K>(self, kind: Workload, client: Client, config: watcher::Config) -> &'static str
+    where
+        K: Resource<DynamicType = ()> + MayHaveDisk + Clone + Debug + DeserializeOwned + Send + 'static,
+    {
+        let of_pods = |workload: K| ObjectMeta {
+            labels: marked_labels(&workload),
+            annotations: None,
+            ..workload.meta().clone()
+        };
+        let wrap =
+            move |event| WatchMessage::Event(Observation::Workload(kind, Box::new(reduce(event, of_pods))));
+
+        self.run(kind.plural(), Api::all(client), config, wrap).await
+    }
+
     /// Watches until the receiver is closed. Returns the kind.
     async fn run<K>(
         self,

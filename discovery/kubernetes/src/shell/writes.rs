@@ -129,7 +129,7 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
                 written.map_err(|error| Failure::of(&error))?,
             )))
         }
-        Action::DeleteExport(key) => delete_export(client, key).await,
+        Action::DeleteExport { key, has_disk } => delete_export(client, key, *has_disk).await,
         Action::ApplyExportStatus { key, conditions } => {
             let api = namespaced::<ServiceExport>(client, key.namespace.as_str());
             let status = json!({
@@ -183,7 +183,7 @@ async fn request(client: &Client, system: &Namespace, action: &Action) -> Result
 }
 
 /// Reads the current objects first. A watch that lags must not withdraw a service, or delete an export that a user has taken over.
-async fn delete_export(client: &Client, key: &ServiceKey) -> Result<WriteResult, Failure> {
+async fn delete_export(client: &Client, key: &ServiceKey, has_disk: bool) -> Result<WriteResult, Failure> {
     let id = ObjectId::new(key.namespace.as_str(), key.name.as_str());
     let namespaces = Api::<ApiNamespace>::all(client.clone());
     let services = namespaced::<Service>(client, &id.namespace);
@@ -195,7 +195,7 @@ async fn delete_export(client: &Client, key: &ServiceKey) -> Result<WriteResult,
         exports.get(&id.name)
     );
     let (namespace, service, found) = current.map_err(|error| Failure::of(&error))?;
-    if export::is_wanted(&namespace, &service) || !export::is_ours(&found.metadata) {
+    if export::is_wanted(&namespace, &service, has_disk) || !export::is_ours(&found.metadata) {
         return Err(Failure::Conflict);
     }
 

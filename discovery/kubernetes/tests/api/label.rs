@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::ResourceExt;
 use serde_json::{Value, json};
 use tombolo_bed::Options;
 use tombolo_kubernetes::api::well_known::{EXPORTED_BY, SERVICE_NAME};
@@ -141,6 +142,97 @@ fn the_label_adds_exports_and_removes_only_those() {
         exports,
     );
     east.until("the own name stays local", &0, failover_slices);
+    replica.stop_agent();
+}
+
+/// A Service whose pods have the label `app: NAME`.
+fn selecting(member: &Member, name: &str) {
+    let spec = json!({"selector": {"app": name}, "ports": http()["ports"]});
+    member.service(&format!("shop/{name}"), &spec);
+}
+
+/// A StatefulSet with a claim, and without pods.
+fn give_disk(member: &Member, name: &str) {
+    let labels = json!({"app": name});
+    let container =
+        json!({"name": "app", "image": "app", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+
+    member.apply(&json!({
+        "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name, "namespace": SHOP},
+        "spec": {
+            "replicas": 0, "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+        },
+    }));
+}
+
+#[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
+fn the_label_leaves_a_disk_local_and_keeps_the_only_export() {
+    let mut stage = Stage::set(Options::default());
+    let Stage {
+        east, far, replica, ..
+    } = &mut stage;
+    for name in ["cache", "ci"] {
+        give_disk(east, name);
+    }
+    for name in ["cache", "ci", "only", "twice"] {
+        selecting(east, name);
+        east.endpoints(&format!("shop/{name}"), &["10.1.0.1"]);
+    }
+    annotate(east, "cache", "clusterset");
+    far.export("shop/twice", 80, &["10.2.0.1"]);
+
+    label(east, Some("clusterset"));
+    east.until("the exports", &strings(&["cache", "only", "twice"]), exports);
+
+    give_disk(east, "only");
+    give_disk(east, "twice");
+    east.until("the second export leaves", &strings(&["cache", "only"]), exports);
+
+    // A new agent knows the disks before it exports anything.
+    replica.stop_agent();
+    selecting(east, "web");
+    replica.start_agent();
+    east.until("the new export", &strings(&["cache", "only", "web"]), exports);
+    assert_eq!(
+        replica.metric("tombolo_agent_kubernetes_writes", "create_export") as usize,
+        1
+    );
+    replica.stop_agent();
+}
+
+#[test]
+#[ignore = "needs an API server; `make api-servers` runs it"]
+fn a_scraped_service_names_other_clusters_only_without_a_ready_pod() {
+    let mut stage = Stage::set(Options::default());
+    let Stage {
+        east, far, replica, ..
+    } = &mut stage;
+    let remote_endpoints = |east: &Member| -> usize {
+        let slices = east.list::<EndpointSlice>(SHOP, &format!("{SERVICE_NAME}=web"));
+        let ours = slices
+            .iter()
+            .filter(|slice| slice.name_any().ends_with("-failover"));
+        ours.map(|slice| slice.endpoints.len()).sum()
+    };
+    east.service("shop/web", &http());
+    east.endpoints("shop/web", &["10.1.0.1"]);
+    far.export("shop/web", 80, &["10.2.0.1"]);
+    label(east, Some("clusterset"));
+    east.until("the dormant endpoint", &1, remote_endpoints);
+
+    let scrape = json!({"metadata": {"annotations": {"prometheus.io/scrape": "true"}}});
+    east.edit("v1", "Service", SHOP, "web", &scrape);
+    east.until("no other cluster", &0, remote_endpoints);
+
+    east.delete("discovery.k8s.io/v1", "EndpointSlice", Some(SHOP), "web-ipv4");
+    east.until("the failover", &1, remote_endpoints);
+
+    east.endpoints("shop/web", &["10.1.0.1"]);
+    east.until("no other cluster again", &0, remote_endpoints);
     replica.stop_agent();
 }
 

@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::shell::pod_addresses::PAGE_SIZE;
+use crate::shell::watches::PAGE_SIZE;
 use crate::shell::watches::WATCH_SECONDS;
 
 const REVISION_LABEL: &str = "controller-revision-hash";

@@ -15,7 +15,7 @@ use tombolo_clusterset::mesh::MESH_LABEL;
 use tombolo_clusterset::mesh::node_mode::{NamespaceState, NodePod, RELEASE_ANNOTATION};
 
 use crate::node_mode::{Namespaces, NodeTable, PodsByNode};
-use crate::shell::pod_addresses::PAGE_SIZE;
+use crate::shell::watches::PAGE_SIZE;
 use crate::shell::watches::{PODS_WITH_ADDRESS, WATCH_SECONDS};
 
 pub(super) async fn pods(client: &Client, table: &watch::Sender<NodeTable>) {
