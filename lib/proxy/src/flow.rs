@@ -96,17 +96,18 @@ pub(crate) async fn forward<F: Future<Output = End>>(
         let record = &*record;
         let revoked = revoked(attempt.clone());
         let revoked = Box::pin(async {
-            tokio::select! {
+            let end = tokio::select! {
                 end = revoked => end,
                 end = until_closure(upstream, placement, record) => end,
-            }
+            };
+            Cutoff::new(end, path, record)
         });
 
         let (datagrams, backend) = match (Box::pin(client.accept(handling)).await?, backend) {
             (Channel::Datagrams(datagrams), Backend::Datagrams(backend)) => (datagrams, backend),
             (client, backend) => {
                 drop(route);
-                return Ok(copy_until(copy(client, backend, record), revoked, path, record).await);
+                return Ok(copy_until(copy(client, backend, record), revoked).await);
             }
         };
 
@@ -123,29 +124,46 @@ pub(crate) async fn forward<F: Future<Output = End>>(
                 Ok(end) => return Ok(end),
                 Err(datagrams) => Client::Datagrams(datagrams),
             },
-            end = revoked => return Ok(end),
+            cutoff = revoked => return Ok(cutoff.end),
         };
         route.attempts.retain(|other| *other != attempt);
     }
 }
 
-/// Runs `copying` until it ends, or `closure` resolves. The client sees that reset only when no unanswered write can follow it along
-/// `path`. It is not read meanwhile.
+/// The order to reset a flow.
+pub(crate) struct Cutoff {
+    end: End,
+    /// The way on which an unanswered write may still travel.
+    unsettled: Option<FlowPath>,
+}
+
+impl Cutoff {
+    pub(crate) fn new(end: End, path: Option<FlowPath>, record: &FlowRecord<'_>) -> Self {
+        Self {
+            end,
+            unsettled: path.filter(|_| record.progress().is_none()),
+        }
+    }
+}
+
+/// Runs `copying` until it ends, or `cutoff` resolves. The client sees that reset only when no write can follow it. It is not read
+/// meanwhile.
 pub(crate) async fn copy_until(
     mut copying: BoxFuture<'_, End>,
-    closure: Pin<Box<impl Future<Output = End>>>,
-    path: Option<FlowPath>,
-    record: &FlowRecord<'_>,
+    cutoff: Pin<Box<impl Future<Output = Cutoff>>>,
 ) -> End {
-    let end = tokio::select! {
+    let cutoff = tokio::select! {
         end = &mut copying => return end,
-        end = when_woken(closure) => end,
+        cutoff = when_woken(cutoff) => cutoff,
     };
 
-    if let Some(path) = path.filter(|_| record.progress().is_none()) {
-        Box::pin(path.settle()).await;
-    }
-    end
+    Box::pin(async move {
+        if let Some(path) = &cutoff.unsettled {
+            path.settle().await;
+        }
+        cutoff.end
+    })
+    .await
 }
 
 /// Resolves when the flow of a client of this process must end because of a drain, a drill or a failback.

@@ -227,8 +227,12 @@ impl Outbound {
         record.connected(connected.labels(&upstream.process.cluster), connected.attempts);
 
         let copying = flow::relay(client, connected.backend, record);
-        let closure = Box::pin(flow::until_closure(upstream, placement, record));
-        flow::copy_until(copying, closure, connected.retirement.into_path(), record).await
+        let path = connected.retirement.into_path();
+        let cutoff = Box::pin(async {
+            let end = flow::until_closure(upstream, placement, record).await;
+            flow::Cutoff::new(end, path, record)
+        });
+        flow::copy_until(copying, cutoff).await
     }
 
     /// None unless ServiceEntries or an egress mode concern a connection to `destination`.

@@ -302,8 +302,9 @@ impl Core {
 async fn announce_stop(shutdown: Shutdown, endpoint: Endpoint) {
     shutdown.drain().await;
     if let Some(deadline) = shutdown.deadline() {
-        let left = deadline.saturating_duration_since(tokio::time::Instant::now());
-        tokio::time::sleep(left.saturating_sub(SILENCE_MAX)).await;
+        if let Some(time) = deadline.checked_sub(SILENCE_MAX) {
+            tokio::time::sleep_until(time).await;
+        }
         endpoint.announce_stop(deadline);
     }
 

@@ -172,6 +172,7 @@ impl Run {
         );
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the pause is the failure")]
     fn last(&self, length: Length) {
         match length {
             Length::Seconds(seconds) => std::thread::sleep(Duration::from_secs(seconds)),
