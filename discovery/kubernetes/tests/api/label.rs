@@ -1,5 +1,8 @@
 //! The exports that the label of a namespace asks for.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
@@ -68,12 +71,12 @@ fn the_label_adds_exports_and_removes_only_those() {
         &json!({"metadata": {"labels": {"app.kubernetes.io/instance": "shop"}}}),
     );
     far.export("shop/web", 80, &["10.2.0.1"]);
-    let failover_slices = |east: &Member| {
+    let slices_of_web = |east: &Member| {
         east.list::<EndpointSlice>(SHOP, &format!("{SERVICE_NAME}=web"))
             .len()
     };
     east.until("the import", &1, |east| east.addresses("shop/web", "far").len());
-    assert_eq!((exports(east), failover_slices(east)), (strings(&["own"]), 0));
+    assert_eq!((exports(east), slices_of_web(east)), (strings(&["own"]), 0));
 
     label(east, Some("clusterset"));
     east.until(
@@ -81,7 +84,7 @@ fn the_label_adds_exports_and_removes_only_those() {
         &strings(&["applied", "included", "own", "rpc", "taken", "web"]),
         exports,
     );
-    east.until("the own name fails over", &1, failover_slices);
+    east.until("the own name fails over", &1, slices_of_web);
     let export = east.get::<ServiceExport>(SHOP, "web").unwrap().metadata;
     let owner = export.owner_references.unwrap().remove(0);
     assert_eq!(
@@ -141,7 +144,7 @@ fn the_label_adds_exports_and_removes_only_those() {
         &strings(&["applied", "own", "taken"]),
         exports,
     );
-    east.until("the own name stays local", &0, failover_slices);
+    east.until("the own name stays local", &0, slices_of_web);
     replica.stop_agent();
 }
 
@@ -204,6 +207,73 @@ fn the_label_leaves_a_disk_local_and_keeps_the_only_export() {
     replica.stop_agent();
 }
 
+fn invite_scrapes(member: &Member, name: &str) {
+    let patch = json!({"metadata": {"annotations": {"prometheus.io/scrape": "true"}}});
+    member.edit("v1", "Service", SHOP, name, &patch);
+}
+
+/// The slices that lead own names to other clusters.
+fn failover_slices(member: &Member) -> Vec<EndpointSlice> {
+    let mut slices = member.list::<EndpointSlice>(SHOP, "");
+    slices.retain(|slice| slice.name_any().ends_with("-failover"));
+    slices
+}
+
+fn remote_endpoints(member: &Member) -> usize {
+    failover_slices(member)
+        .iter()
+        .map(|slice| slice.endpoints.len())
+        .sum()
+}
+
+#[test]
+#[ignore = "asserts real times; `make scale` runs it"]
+fn many_scraped_services_fail_over_although_the_leader_dies() {
+    const SERVICES: usize = 200;
+    let mut stage = Stage::set(Options::default());
+    let Stage {
+        east, far, replica, ..
+    } = &mut stage;
+    let mut second = east.replica("tombolo-2");
+    let names = Vec::from_iter((0..SERVICES).map(|number| format!("s{number}")));
+
+    label(east, Some("clusterset"));
+    for (done, name) in names.iter().enumerate() {
+        east.service(&format!("shop/{name}"), &http());
+        east.endpoints(&format!("shop/{name}"), &["10.1.0.1"]);
+        invite_scrapes(east, name);
+        far.export(&format!("shop/{name}"), 80, &["10.2.0.1"]);
+
+        if (done + 1).is_multiple_of(20) {
+            east.until("a slice of each replica", &(2 * (done + 1)), |east| {
+                failover_slices(east).len()
+            });
+        }
+    }
+    east.until("no other cluster", &0, remote_endpoints);
+
+    assert_eq!(east.leader(), "tombolo-1");
+    replica.kill_agent();
+    for name in &names {
+        east.delete(
+            "discovery.k8s.io/v1",
+            "EndpointSlice",
+            Some(SHOP),
+            &format!("{name}-ipv4"),
+        );
+    }
+    let took = east.until("all have failed over", &SERVICES, |east| {
+        let filled = failover_slices(east)
+            .into_iter()
+            .filter(|slice| !slice.endpoints.is_empty());
+        BTreeSet::from_iter(filled.map(|slice| slice.labels()[SERVICE_NAME].clone())).len()
+    });
+
+    println!("the last Service has followed its last pod after {took:?}");
+    assert!(took < Duration::from_secs(5), "{took:?}");
+    second.stop_agent();
+}
+
 #[test]
 #[ignore = "needs an API server; `make api-servers` runs it"]
 fn a_scraped_service_names_other_clusters_only_without_a_ready_pod() {
@@ -211,21 +281,13 @@ fn a_scraped_service_names_other_clusters_only_without_a_ready_pod() {
     let Stage {
         east, far, replica, ..
     } = &mut stage;
-    let remote_endpoints = |east: &Member| -> usize {
-        let slices = east.list::<EndpointSlice>(SHOP, &format!("{SERVICE_NAME}=web"));
-        let ours = slices
-            .iter()
-            .filter(|slice| slice.name_any().ends_with("-failover"));
-        ours.map(|slice| slice.endpoints.len()).sum()
-    };
     east.service("shop/web", &http());
     east.endpoints("shop/web", &["10.1.0.1"]);
     far.export("shop/web", 80, &["10.2.0.1"]);
     label(east, Some("clusterset"));
     east.until("the dormant endpoint", &1, remote_endpoints);
 
-    let scrape = json!({"metadata": {"annotations": {"prometheus.io/scrape": "true"}}});
-    east.edit("v1", "Service", SHOP, "web", &scrape);
+    invite_scrapes(east, "web");
     east.until("no other cluster", &0, remote_endpoints);
 
     east.delete("discovery.k8s.io/v1", "EndpointSlice", Some(SHOP), "web-ipv4");
