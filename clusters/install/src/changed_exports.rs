@@ -17,7 +17,9 @@ pub(crate) fn change(service: &Service) -> Option<Finding> {
     let export = match (&service.export, service.other_exporters) {
         (None, _) => "",
         (Some(_), 0) => ". Its export stays, because it is the only one",
-        (Some(_), _) => ". An export that the label has created is withdrawn",
+        (Some(_), _) => {
+            ". An export that the label has created is withdrawn once another cluster has ready pods for it"
+        }
     };
     Some(Finding::warn(
         CHECK,

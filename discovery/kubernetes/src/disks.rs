@@ -19,7 +19,11 @@ pub trait MayHaveDisk {
 
 impl MayHaveDisk for Pod {
     fn labels_with_disk(&self) -> Option<Labels> {
-        mounts_writable_claim(self.spec.as_ref()?, &[]).then(|| labels_of(Some(&self.metadata)))
+        let spec = self.spec.as_ref()?;
+        // The pod of a backup or a migration often has the labels of its application. It runs once, and serves no calls.
+        let runs_once = matches!(spec.restart_policy.as_deref(), Some("Never" | "OnFailure"));
+
+        (!runs_once && mounts_writable_claim(spec, &[])).then(|| labels_of(Some(&self.metadata)))
     }
 }
 
@@ -123,6 +127,24 @@ mod tests {
             let found = from_value::<Pod>(pod.clone()).unwrap().labels_with_disk();
             assert_eq!(found.is_some(), expected, "{pod}");
         }
+    }
+
+    #[test]
+    fn the_claim_of_a_job_does_not_count() {
+        let has_disk = |restart_policy| {
+            let spec = json!({
+                "restartPolicy": restart_policy,
+                "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
+                "containers": [{"name": "app", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
+            });
+            let pod: Pod = from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            pod.labels_with_disk().is_some()
+        };
+
+        assert_eq!(
+            ["Always", "OnFailure", "Never"].map(has_disk),
+            [true, false, false]
+        );
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! Creates and deletes the ServiceExport that the label of a namespace asks for.
 
+use tombolo_clusterset::Readiness;
+
 use super::{Action, PlanInput, unix_ms};
 use crate::cache::entries::CachedExport;
 
 /// A tool often creates a Service just before its workload, so the label exports it for a moment. Nobody depends on an export that
 /// is younger than this, and has no ready pod.
-const NEW_EXPORT_MS: u64 = 10 * 60 * 1_000;
+const NEW_EXPORT_MS: u64 = 30 * 1_000;
 
 /// A user's Service, as far as its export depends on it.
 #[derive(Debug, Clone, Copy)]
@@ -39,7 +41,8 @@ pub(super) fn export_write(input: &PlanInput<'_>) -> Option<Action> {
     }
 }
 
-/// Whether other clusters may call the export of a Service with a disk, and have no other one. A single export splits no data.
+/// Whether other clusters may call the export of a Service with a disk, and have no other one that serves. A single export splits no
+/// data.
 fn may_be_needed(input: &PlanInput<'_>, owner: Owner<'_>, export: &CachedExport) -> bool {
     let is_new =
         (export.manifest.created_ms).is_some_and(|created| unix_ms(input.now) < created + NEW_EXPORT_MS);
@@ -49,13 +52,12 @@ fn may_be_needed(input: &PlanInput<'_>, owner: Owner<'_>, export: &CachedExport)
 
     let snapshot = &input.view.snapshot;
     let import = input.view.imports.get(input.key);
-    let has_other = import.is_some_and(|state| {
-        state
-            .import
-            .clusters
-            .keys()
-            .any(|cluster| *cluster != snapshot.cluster)
-    });
+    let exports = import.into_iter().flat_map(|state| &state.import.clusters);
+    let others = exports.filter(|(cluster, _)| **cluster != snapshot.cluster);
+    let other_serves = others
+        .flat_map(|(_, other)| &other.slices)
+        .flat_map(|slice| &slice.endpoints)
+        .any(|endpoint| endpoint.readiness == Readiness::Ready);
 
-    !(snapshot.fresh && has_other)
+    !(snapshot.fresh && other_serves)
 }

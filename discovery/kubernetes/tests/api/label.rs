@@ -181,25 +181,39 @@ fn the_label_leaves_a_disk_local_and_keeps_the_only_export() {
     for name in ["cache", "ci"] {
         give_disk(east, name);
     }
-    for name in ["cache", "ci", "only", "twice"] {
+    for name in ["active", "cache", "ci", "only", "twice"] {
         selecting(east, name);
         east.endpoints(&format!("shop/{name}"), &["10.1.0.1"]);
     }
     annotate(east, "cache", "clusterset");
     far.export("shop/twice", 80, &["10.2.0.1"]);
+    far.export("shop/active", 80, &[]);
 
     label(east, Some("clusterset"));
-    east.until("the exports", &strings(&["cache", "only", "twice"]), exports);
+    east.until(
+        "the exports",
+        &strings(&["active", "cache", "only", "twice"]),
+        exports,
+    );
 
-    give_disk(east, "only");
-    give_disk(east, "twice");
-    east.until("the second export leaves", &strings(&["cache", "only"]), exports);
+    for name in ["active", "only", "twice"] {
+        give_disk(east, name);
+    }
+    east.until(
+        "the second export leaves",
+        &strings(&["active", "cache", "only"]),
+        exports,
+    );
 
     // A new agent knows the disks before it exports anything.
     replica.stop_agent();
     selecting(east, "web");
     replica.start_agent();
-    east.until("the new export", &strings(&["cache", "only", "web"]), exports);
+    east.until(
+        "the new export",
+        &strings(&["active", "cache", "only", "web"]),
+        exports,
+    );
     assert_eq!(
         replica.metric("tombolo_agent_kubernetes_writes", "create_export") as usize,
         1
