@@ -18,7 +18,7 @@ pub(crate) fn change(service: &Service) -> Option<Finding> {
         (None, _) => "",
         (Some(_), 0) => ". Its export stays, because it is the only one",
         (Some(_), _) => {
-            ". An export that the label has created is withdrawn once another cluster has ready pods for it"
+            ". If the label has created its export, that is withdrawn once another cluster has ready pods for it"
         }
     };
     Some(Finding::warn(

@@ -19,7 +19,8 @@ pub(crate) fn change(name: &ObjectName, spec: &Value) -> Option<Finding> {
     let items = |field: &str| spec["retries"][field].as_array().into_iter().flatten();
     let has_word = items("on").any(|word| WORDS.iter().any(|known| word == known));
     let has_code = items("codes").any(|code| CODES.iter().any(|known| code == known));
-    if !(has_word || has_code) || items("methods").next().is_some() {
+    let is_off = spec["retries"]["attempts"] == 0;
+    if is_off || !(has_word || has_code) || items("methods").next().is_some() {
         return None;
     }
 
@@ -47,6 +48,7 @@ mod tests {
             (json!({"on": ["Reset"], "methods": ["POST"]}), false),
             (json!({"codes": [500], "on": ["ResourceExhausted"]}), false),
             (json!({"attempts": 2}), false),
+            (json!({"attempts": 0, "on": ["Reset"]}), false),
             (Value::Null, false),
         ] {
             let document = json!({
