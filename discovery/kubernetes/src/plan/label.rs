@@ -5,8 +5,7 @@ use tombolo_clusterset::Readiness;
 use super::{Action, PlanInput, unix_ms};
 use crate::cache::entries::CachedExport;
 
-/// A tool often creates a Service just before its workload, so the label exports it for a moment. Nobody depends on an export that
-/// is younger than this, and has no ready pod.
+/// Helm creates a Service just before its workload, so the label exports it for a moment. Such an export is younger than this.
 const NEW_EXPORT_MS: u64 = 30 * 1_000;
 
 /// A user's Service, as far as its export depends on it.
@@ -44,9 +43,8 @@ pub(super) fn export_write(input: &PlanInput<'_>) -> Option<Action> {
 /// Whether other clusters may call the export of a Service with a disk, and have no other one that serves. A single export splits no
 /// data.
 fn may_be_needed(input: &PlanInput<'_>, owner: Owner<'_>, export: &CachedExport) -> bool {
-    let is_new =
-        (export.manifest.created_ms).is_some_and(|created| unix_ms(input.now) < created + NEW_EXPORT_MS);
-    if is_new && !owner.has_ready_endpoint {
+    let age_ms = (export.manifest.created_ms).map(|created| unix_ms(input.now).saturating_sub(created));
+    if is_premature(age_ms, owner.has_ready_endpoint) {
         return false;
     }
 
@@ -60,4 +58,23 @@ fn may_be_needed(input: &PlanInput<'_>, owner: Owner<'_>, export: &CachedExport)
         .any(|endpoint| endpoint.readiness == Readiness::Ready);
 
     !(snapshot.fresh && other_serves)
+}
+
+/// Whether the label has exported a Service before its workload existed. Nobody depends on that export.
+fn is_premature(age_ms: Option<u64>, has_ready_endpoint: bool) -> bool {
+    !has_ready_endpoint && age_ms.is_some_and(|age| age < NEW_EXPORT_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_export_outlives_the_restart_of_its_pod() {
+        assert!(is_premature(Some(2_000), false));
+
+        assert!(!is_premature(Some(2_000), true));
+        assert!(!is_premature(Some(60_000), false));
+        assert!(!is_premature(None, false));
+    }
 }
