@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-pub(crate) use self::gate::Gated;
+pub(crate) use self::gate::Gate;
 use crate::flow_table::{FlowState, Neighbour, PathChange, Side};
 use crate::metrics::{Direction, ResetReason};
 use crate::shell::halves::Stream;

@@ -18,7 +18,7 @@ use tombolo_daemon::relay::{Event, Party};
 use tombolo_daemon::seam::net::Stream;
 
 use self::local::LocalConnection;
-use crate::flow::{Flow, FlowGuard, Gated};
+use crate::flow::{Flow, FlowGuard, Gate};
 use crate::flow_table::Side;
 use crate::metrics::{ResetReason, Transport};
 use crate::pieces::Pieces;
@@ -162,7 +162,7 @@ async fn copy_from_tunnel(
     local: &LocalConnection,
     observe: impl Fn(Event<'_>),
 ) -> Result<(), ForwardEnd> {
-    let mut to = Gated::new(local, from.guard.path());
+    let mut to = Gate::new(local, from.guard.path());
 
     let written = loop {
         let Some(piece) = from.next().await? else {

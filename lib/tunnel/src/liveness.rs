@@ -203,7 +203,7 @@ impl Liveness {
         (self.hears_cluster() && is_overdue).then_some(Loss::PathLost)
     }
 
-    /// The time from the last tick in which silence resets no flow, whatever happens. Only a peer that is gone ends flows earlier.
+    /// The shortest time from the last tick until silence can reset a flow. Only a peer that is gone ends flows earlier.
     #[must_use]
     pub fn earliest_reset(&self, rtt: Duration) -> Duration {
         let of_flows = self.timing.reset_after.saturating_sub(self.replica_silence);

@@ -57,7 +57,7 @@ impl PeerClock {
         }
     }
 
-    /// The peer has told its clock. The reading that was delayed least is the best.
+    /// The peer has sent a reading of its clock. This side keeps the reading with the shortest delay.
     pub fn on_reading(&mut self, reading: Duration, now: Instant) {
         if reading > self.at(now) || now > self.heard_at + READING_AGE_MAX {
             self.reading = reading;

@@ -93,7 +93,7 @@ struct Chain {
     served: u32,
 }
 
-/// Runs `seed`. Without `checks_promises`, the last proxy hands on whatever arrives, which a test must notice.
+/// Runs `seed`. If `checks_promises` is false, the last proxy ignores promises. A test uses that as an intentional bug.
 ///
 /// # Errors
 /// The check that has failed.

@@ -60,7 +60,7 @@ fn may_be_needed(input: &PlanInput<'_>, owner: Owner<'_>, export: &CachedExport)
     !(snapshot.fresh && other_serves)
 }
 
-/// Whether the label has exported a Service before its workload existed. Nobody depends on that export.
+/// Whether the export is new and has no ready pod. The label has then probably created it before the workload existed.
 fn is_premature(age_ms: Option<u64>, has_ready_endpoint: bool) -> bool {
     !has_ready_endpoint && age_ms.is_some_and(|age| age < NEW_EXPORT_MS)
 }

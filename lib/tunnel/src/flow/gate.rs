@@ -18,7 +18,7 @@ const ASK_AFTER: Duration = Duration::from_millis(5);
 
 /// The connection to the server of a flow. Its writes and its end wait for a promise, and fail if none can come.
 #[derive(Debug)]
-pub(crate) struct Gated<S> {
+pub(crate) struct Gate<S> {
     server: S,
     path: FlowPath,
     /// Runs while a write waits.
@@ -30,11 +30,11 @@ impl FlowPath {
     /// Returns `server`, which now takes bytes only under the promises of this flow.
     #[must_use]
     pub fn gate(&self, server: Stream) -> Stream {
-        Stream::Other(Box::new(Gated::new(server, self.clone())))
+        Stream::Other(Box::new(Gate::new(server, self.clone())))
     }
 }
 
-impl<S> Gated<S> {
+impl<S> Gate<S> {
     pub(crate) fn new(server: S, path: FlowPath) -> Self {
         Self {
             server,
@@ -72,7 +72,7 @@ impl<S> Gated<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Gated<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Gate<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_promise(cx))?;
         Pin::new(&mut self.server).poll_write(cx, bytes)
@@ -101,7 +101,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gated<S> {
     }
 }
 
-impl AsyncRead for Gated<Stream> {
+impl AsyncRead for Gate<Stream> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -111,7 +111,7 @@ impl AsyncRead for Gated<Stream> {
     }
 }
 
-impl Duplex for Gated<Stream> {
+impl Duplex for Gate<Stream> {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.server.peer_addr()
     }

@@ -208,7 +208,7 @@ impl FlowTable {
         }
     }
 
-    /// `flow` leaves the table next. It `is_whole` if nobody has reset it, and the peer's direction has ended.
+    /// The table is about to remove `flow`. `is_whole` means that the peer has finished sending, without a reset.
     pub(super) fn end_promises(&self, flow: &FlowState, is_whole: bool) {
         flow.change_promisee(Promisee::on_end);
 
