@@ -148,6 +148,12 @@ impl Config {
         self.data_dir.join("own-operator")
     }
 
+    /// Directory of the operator that every broker keeps for scheduled drills. It loses its access in the same way.
+    #[must_use]
+    pub fn drill_operator_path(&self) -> PathBuf {
+        self.data_dir.join("drill-operator")
+    }
+
     /// File with the command that creates the clusterset. It is deleted after the command is in the log.
     #[must_use]
     pub fn creation_path(&self) -> PathBuf {

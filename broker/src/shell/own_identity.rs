@@ -1,6 +1,7 @@
 //! Keeps this broker's certificate and trusted roots up to date with the group's.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,9 +63,9 @@ impl OwnIdentity {
             let revision = self.trust.load().revision();
             if started
                 && (is_due || own_operator_revision != Some(revision))
-                && let Err(error) = self.write_own_operator().await
+                && let Err(error) = self.write_own_operators().await
             {
-                tracing::warn!(%error, "cannot write the identity of this broker's operator; retrying in an hour");
+                tracing::warn!(%error, "cannot write the identities of this broker's operators; retrying in an hour");
             }
             own_operator_revision = started.then_some(revision);
 
@@ -96,20 +97,32 @@ impl OwnIdentity {
         Ok(())
     }
 
-    /// Keeps an operator's identity on this broker's disk, so that the installer needs no stored credential. The disk already has
-    /// the root key. Only this broker renews the certificate, so it does that as soon as the root changes.
-    async fn write_own_operator(&self) -> TaskResult {
+    /// Keeps the identities of two operators on this broker's disk: for the installer, which so needs no stored credential, and for
+    /// scheduled drills. The disk already has the root key.
+    async fn write_own_operators(&self) -> TaskResult {
+        let config = &self.config;
+
+        self.write_operator(OperatorName::of_broker(config.id), config.own_operator_path())
+            .await?;
+        self.write_operator(
+            OperatorName::for_drills_of_broker(config.id),
+            config.drill_operator_path(),
+        )
+        .await
+    }
+
+    /// Only this broker renews the certificate in `path`, so it does that as soon as the root changes.
+    async fn write_operator(&self, name: OperatorName, path: PathBuf) -> TaskResult {
         let Some(trust) = self.group.replica().read(|state| state.trust.clone()) else {
             return Ok(());
         };
-        let folder = IdentityDir::new(self.config.own_operator_path());
+        let folder = IdentityDir::new(path);
 
         if !folder
             .load()
             .is_ok_and(|identity| self.is_current(&identity, &trust))
         {
             let root = self.authority.root(&trust)?;
-            let name = OperatorName::of_broker(self.config.id);
             boot::write_operator(&self.config, &self.seams, &root, name, folder.path()).await?;
         }
 

@@ -84,16 +84,16 @@ pub(crate) enum BrokerCommand {
         /// The broker.toml of the broker
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// Print only the broker's own operator, and no key-encryption key
+        /// Print only the broker's operator for drills, and no key-encryption key
         #[arg(long)]
-        only_identity: bool,
+        drills: bool,
     },
-    /// Copy an operator's identity from a broker of this Kubernetes cluster. The CronJobs of the brokers' chart run it
+    /// Copy the operator for drills from a broker of this Kubernetes cluster into a Secret. The brokers' chart runs it
     #[command(hide = true)]
-    FetchIdentity {
+    StoreDrillIdentity {
         #[command(flatten)]
         kube: Kube,
-        /// The folder to write
+        /// A new folder for the files
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },

@@ -103,6 +103,9 @@ pub(crate) enum Operator {
         /// It can look at the clusterset, but change nothing and take no backup. Its name gets the suffix .read-only
         #[arg(long)]
         read_only: bool,
+        /// It is read-only, but can run drills, without --force and --real. Its name gets the suffix .drills.read-only
+        #[arg(long, conflicts_with = "read_only")]
+        drills: bool,
         /// Folder to write, for --identity
         #[arg(long, value_name = "DIR")]
         out: PathBuf,

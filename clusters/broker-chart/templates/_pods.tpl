@@ -19,9 +19,24 @@ resources:
     memory: {{ . | quote }}
     {{- end }}
   {{- end }}
+{{- end }}
+{{- /* A container that works with the API server and the keys of a broker. */}}
+{{- define "tombolo.brokerAdminContainer" -}}
+{{ include "tombolo.brokerJobContainer" . }}
 volumeMounts:
   - { name: config, mountPath: /etc/tombolo }
   - { name: keys, mountPath: /run/tombolo }
+{{- end }}
+{{- define "tombolo.drillIdentityContainer" -}}
+- name: drill-identity
+  args:
+    - broker
+    - store-drill-identity
+    - --kubeconfig=/etc/tombolo/kubeconfig
+    - --context=hub
+    - --tombolo-namespace={{ .Release.Namespace }}
+    - --out=/run/tombolo/drills
+  {{- include "tombolo.brokerAdminContainer" . | nindent 2 }}
 {{- end }}
 {{- /* An entry whose value is "" is one that the installer removes. */}}
 {{- define "tombolo.brokerJobEntries" }}
@@ -43,7 +58,6 @@ annotations:
 {{- end }}
 {{- define "tombolo.brokerJobPod" -}}
 restartPolicy: Never
-automountServiceAccountToken: true
 enableServiceLinks: false
 securityContext:
   {{- include "tombolo.podSecurity" . | nindent 2 }}
@@ -59,6 +73,12 @@ imagePullSecrets:
   - name: {{ . | quote }}
   {{- end }}
 {{- end }}
+{{- end }}
+{{- /* A pod with such containers. */}}
+{{- define "tombolo.brokerAdminPod" -}}
+{{ include "tombolo.brokerJobPod" . }}
+serviceAccountName: tombolo-broker-chart-{{ .Release.Namespace }}
+automountServiceAccountToken: true
 volumes:
   - name: config
     configMap: { name: tombolo-broker-chart }

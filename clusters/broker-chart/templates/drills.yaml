@@ -27,18 +27,14 @@ spec:
         spec:
           {{- include "tombolo.brokerJobPod" $ | nindent 10 }}
           serviceAccountName: tombolo-drills
-          initContainers:
+          automountServiceAccountToken: false
+          volumes:
             - name: identity
-              args:
-                - broker
-                - fetch-identity
-                - --kubeconfig=/etc/tombolo/kubeconfig
-                - --context=hub
-                - --tombolo-namespace={{ $.Release.Namespace }}
-                - --out=/run/tombolo/operator
-              {{- include "tombolo.brokerJobContainer" $ | nindent 14 }}
+              secret: { secretName: tombolo-drills, defaultMode: 0440 }
           containers:
             - name: drill
               args: {{ concat (list "drill" "run" "--scheduled" "--identity=/run/tombolo/operator") $drill.args | toJson }}
               {{- include "tombolo.brokerJobContainer" $ | nindent 14 }}
+              volumeMounts:
+                - { name: identity, mountPath: /run/tombolo/operator, readOnly: true }
 {{- end }}

@@ -21,8 +21,7 @@ spec:
     metadata:
       {{- include "tombolo.brokerJobMetadata" (dict "root" . "component" "broker-chart") | nindent 6 }}
     spec:
-      {{- include "tombolo.brokerJobPod" . | nindent 6 }}
-      serviceAccountName: tombolo-broker-chart-{{ .Release.Namespace }}
+      {{- include "tombolo.brokerAdminPod" . | nindent 6 }}
       # The commands have nothing to finish.
       terminationGracePeriodSeconds: 1
       initContainers:
@@ -36,8 +35,11 @@ spec:
             - --context=hub
             - --tombolo-namespace={{ .Release.Namespace }}
             - --out=/run/tombolo/keys
-          {{- include "tombolo.brokerJobContainer" . | nindent 10 }}
+          {{- include "tombolo.brokerAdminContainer" . | nindent 10 }}
       containers:
         - name: apply
           args: [apply, --file=/etc/tombolo/clusterset.yaml, --identity=/run/tombolo/keys/operator]
-          {{- include "tombolo.brokerJobContainer" . | nindent 10 }}
+          {{- include "tombolo.brokerAdminContainer" . | nindent 10 }}
+        {{- if .Values.drills }}
+        {{- include "tombolo.drillIdentityContainer" . | nindent 8 }}
+        {{- end }}

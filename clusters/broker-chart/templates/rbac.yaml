@@ -186,46 +186,4 @@ metadata:
     app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
   name: tombolo-drills
   namespace: "{{ .Release.Namespace }}"
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  labels:
-    app.kubernetes.io/name: tombolo
-    app.kubernetes.io/part-of: tombolo
-    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
-  name: tombolo-drills
-  namespace: "{{ .Release.Namespace }}"
-rules:
-- apiGroups:
-  - ""
-  resources:
-  - pods
-  verbs:
-  - list
-- apiGroups:
-  - ""
-  resources:
-  - pods/exec
-  verbs:
-  - get
-  - create
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  labels:
-    app.kubernetes.io/name: tombolo
-    app.kubernetes.io/part-of: tombolo
-    app.kubernetes.io/version: "{{ .Chart.AppVersion }}"
-  name: tombolo-drills
-  namespace: "{{ .Release.Namespace }}"
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: tombolo-drills
-subjects:
-- kind: ServiceAccount
-  name: tombolo-drills
-  namespace: "{{ .Release.Namespace }}"
 {{- end }}

@@ -229,6 +229,21 @@ pub fn join_values(options: &BrokerOptions, brokers: &[String], root: &str) -> O
     object
 }
 
+/// The Secret with the operator's folder of scheduled drills. The chart names it too.
+#[must_use]
+pub(crate) fn drill_identity(namespace: &str, files: BTreeMap<String, String>) -> Object {
+    let files = files
+        .into_iter()
+        .map(|(name, text)| (name, ByteString(text.into_bytes())));
+
+    Object::new(&Secret {
+        metadata: meta(Some(namespace), "tombolo-drills", Some("drill")),
+        type_: Some("Opaque".to_owned()),
+        data: Some(files.collect()),
+        ..Secret::default()
+    })
+}
+
 /// All objects of broker `id`, by name, in the order of deletion: the disk after the pod.
 #[must_use]
 pub(crate) fn object_names(namespace: &str, id: u64) -> Vec<Object> {

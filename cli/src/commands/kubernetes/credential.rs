@@ -1,4 +1,5 @@
-//! Copies an operator's identity and the key-encryption key from the pod of a broker to the installer.
+//! Copies an operator's identity and the key-encryption key from the pod of a broker to the installer. Scheduled drills
+//! get their identity in the same way.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -7,12 +8,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use tombolo_daemon::Seams;
-use tombolo_install::shell::brokers::own_operator;
+use tombolo_install::shell::brokers::{drill_operator, publish_drill_identity};
 use tombolo_install::shell::cluster::Cluster;
 use tombolo_trust::shell::files::IdentityDir;
 
+use super::progress::ProgressLines;
 use crate::args::Kube;
-use crate::operator::known_brokers;
+use crate::commands::status::group_status;
+use crate::operator::{BrokerConnector, known_brokers};
 use crate::output::warn;
 
 /// Largest file to read, bytes.
@@ -105,10 +108,10 @@ pub(crate) fn print_credential(config: &Path) -> Result<()> {
     crate::output::print_line(&serde_json::to_string(&credential)?)
 }
 
-/// `tombolo broker credential --only-identity`: prints the input for [`fetch_identity`].
-pub(crate) fn print_identity(config: &Path) -> Result<()> {
+/// `tombolo broker credential --drills`: prints the input for [`store_drill_identity`].
+pub(crate) fn print_drill_identity(config: &Path) -> Result<()> {
     let config = crate::roles::broker_config(config)?;
-    let mut files = read_folder(&config.own_operator_path())?;
+    let mut files = read_folder(&config.drill_operator_path())?;
     ensure!(
         !files.is_empty(),
         "this broker has no operator's identity, because it has not joined its group yet"
@@ -118,10 +121,13 @@ pub(crate) fn print_identity(config: &Path) -> Result<()> {
     crate::output::print_line(&serde_json::to_string(&files)?)
 }
 
-/// `tombolo broker fetch-identity`: writes the identity of a broker's own operator into `out`.
-pub(crate) async fn fetch_identity(kube: &Kube, out: &Path) -> Result<()> {
+/// `tombolo broker store-drill-identity`: copies a broker's operator for drills into the Secret that scheduled drills mount.
+///
+/// The broker keeps that identity current. So a run also repairs a Secret that has expired, or has missed a rotation of the root.
+pub(crate) async fn store_drill_identity(kube: &Kube, out: &Path) -> Result<()> {
     let cluster = Cluster::connect(&kube.context, kube.location.kubeconfig.as_deref()).await?;
-    let text = own_operator(&cluster, kube.location.namespace.as_str()).await?;
+    let namespace = kube.location.namespace.as_str();
+    let text = drill_operator(&cluster, namespace).await?;
     let files: BTreeMap<String, String> =
         serde_json::from_str(&text).context("the broker returned an invalid identity")?;
 
@@ -129,7 +135,16 @@ pub(crate) async fn fetch_identity(kube: &Kube, out: &Path) -> Result<()> {
     for (name, content) in &files {
         create_file(&out.join(checked_file_name(name)?), content.as_bytes())?;
     }
-    Ok(())
+
+    // This proves that the identity works, and stores all addresses. So a drill also begins while that broker is down.
+    let connector = BrokerConnector {
+        brokers: known_brokers::brokers(out)?,
+        identity: out.to_owned(),
+    };
+    group_status(&connector).await?;
+
+    let mut progress = ProgressLines { dry_run: false };
+    Ok(publish_drill_identity(&cluster, namespace, read_folder(out)?, &mut progress).await?)
 }
 
 /// The files in `folder`, by name. A missing folder has none.

@@ -9,7 +9,7 @@ use tombolo_install::options::InstallOptions;
 use tombolo_install::permissions::{
     AGENT, BROKER_CHART, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER,
     NODE_AGENT_INSTALLER, NODE_MODE, NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS, PRIORITY_CLASS,
-    Permission, SCHEDULED_DRILLS, Scope, WEBHOOK_KEY, WRITE_EXPORTS,
+    Permission, Scope, WEBHOOK_KEY, WRITE_EXPORTS,
 };
 use tombolo_install::platform::Platform;
 use tombolo_install::shell::cluster::Cluster;
@@ -130,7 +130,6 @@ fn explain(target: &GlobalOptions) -> Result<()> {
         .chain(EDGE.iter().map(row("edge controller")))
         .chain(WEBHOOK_KEY.iter().map(row("webhook key")))
         .chain(BROKER_CHART.iter().map(row("brokers' chart")))
-        .chain(SCHEDULED_DRILLS.iter().map(row("scheduled drills")))
         .chain(
             INSTALLER
                 .iter()

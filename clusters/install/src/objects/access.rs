@@ -10,7 +10,7 @@ use crate::options::InstallOptions;
 use crate::permissions::{
     AGENT, BROKER_CHART, CAPTURE_PROBE, EDGE, EDGE_INSTALLER, INSTALLER, MESH_INSTALLER,
     NODE_AGENT_INSTALLER, NODE_MODE, NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS, PRIORITY_CLASS,
-    Permission, SCHEDULED_DRILLS, Scope, WEBHOOK_KEY, WRITE_EXPORTS,
+    Permission, Scope, WEBHOOK_KEY, WRITE_EXPORTS,
 };
 
 /// ServiceAccount of the pods.
@@ -49,9 +49,9 @@ pub(super) fn broker_chart(namespace: &str) -> Vec<Object> {
     )
 }
 
-/// The same for the CronJobs of drills.
+/// The ServiceAccount of scheduled drills. It has no permissions.
 pub(super) fn scheduled_drills(namespace: &str) -> Vec<Object> {
-    account_with_permissions(namespace, "tombolo-drills", SCHEDULED_DRILLS)
+    account_with_permissions(namespace, "tombolo-drills", &[])
 }
 
 /// The further roles and bindings of the agent in node mode.

@@ -1,4 +1,4 @@
-//! The permissions of the brokers' chart: of the Job that installs them, and of scheduled drills.
+//! The permissions of the brokers' chart. Its Job installs them, and a CronJob renews the identity of scheduled drills.
 
 use super::{ALL_VERBS, Permission, READ_VERBS, Scope};
 use crate::platform::MARKER_DEFINITIONS;
@@ -35,7 +35,7 @@ pub const BROKER_CHART: &[Permission] = &[
         "",
         &["services", "configmaps", "secrets"],
         ALL_VERBS,
-        "gives each broker its addresses and configuration, and lets a new one wait for its files",
+        "gives each broker its addresses and configuration, lets a new one wait for its files, and stores the identity of scheduled drills",
     ),
     own(
         "apps",
@@ -114,16 +114,5 @@ pub const BROKER_CHART: &[Permission] = &[
             "detects the controller of load balancers",
         ),
         &MARKER_DEFINITIONS,
-    ),
-];
-
-/// The CronJobs of scheduled drills have these, and only if the values name a drill.
-pub const SCHEDULED_DRILLS: &[Permission] = &[
-    own("", &["pods"], &["list"], "finds a running broker"),
-    own(
-        "",
-        &["pods/exec"],
-        &["get", "create"],
-        "gets an operator's identity from it",
     ),
 ];

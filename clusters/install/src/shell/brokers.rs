@@ -6,6 +6,7 @@ mod placement;
 mod pod;
 mod preflight;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -336,17 +337,17 @@ pub async fn credential(cluster: &Cluster, namespace: &str) -> Result<String, Er
     first_output(cluster, namespace, brokers, &arguments).await
 }
 
-/// The identity of a broker's own operator, without the key-encryption key. It needs only the right to list pods, and `exec`.
+/// The identity of the operator that a broker keeps for scheduled drills.
 ///
 /// # Errors
 /// The error of the first broker, if none provides it.
-pub async fn own_operator(cluster: &Cluster, namespace: &str) -> Result<String, Error> {
+pub async fn drill_operator(cluster: &Cluster, namespace: &str) -> Result<String, Error> {
     let pods: Vec<Pod> = list(cluster, namespace).await?;
     let brokers = pods
         .iter()
         .filter_map(|one| Some((pod_state(one) != PodState::Ready, pod::id(one)?)));
 
-    let arguments = ["broker", "credential", "--config", CONFIG_FILE, "--only-identity"];
+    let arguments = ["broker", "credential", "--config", CONFIG_FILE, "--drills"];
     first_output(cluster, namespace, brokers.collect(), &arguments).await
 }
 
@@ -395,6 +396,19 @@ pub async fn publish_join_values(
         progress,
     )
     .await
+}
+
+/// Writes the Secret that the pods of scheduled drills mount as their operator's folder.
+///
+/// # Errors
+/// If the API server refuses it.
+pub async fn publish_drill_identity(
+    cluster: &Cluster,
+    namespace: &str,
+    files: BTreeMap<String, String>,
+    progress: &mut dyn Progress,
+) -> Result<(), Error> {
+    apply_all(cluster, &[brokers::drill_identity(namespace, files)], progress).await
 }
 
 async fn apply_all(cluster: &Cluster, objects: &[Object], progress: &mut dyn Progress) -> Result<(), Error> {

@@ -127,6 +127,9 @@ impl OperatorName {
     /// The end of the name of an operator that can only read. It is in the certificate, so a restored back-up cannot lose it.
     pub const READ_ONLY_SUFFIX: &str = ".read-only";
 
+    /// The end of the name of an operator that can read, and run drills. A broker of 0.7 takes it for read-only.
+    pub const DRILLS_SUFFIX: &str = ".drills.read-only";
+
     /// The start of the name of the operator that a broker keeps on its disk. The id of the broker follows.
     const OF_BROKER: &str = "of-broker-";
 
@@ -136,10 +139,17 @@ impl OperatorName {
         Self(format!("{}{id}", Self::OF_BROKER).into())
     }
 
+    /// The operator that broker `id` keeps on its disk for scheduled drills.
+    #[must_use]
+    pub fn for_drills_of_broker(id: u64) -> Self {
+        Self(format!("{}{id}{}", Self::OF_BROKER, Self::DRILLS_SUFFIX).into())
+    }
+
     /// The broker that keeps this operator on its disk.
     #[must_use]
     pub fn broker(&self) -> Option<u64> {
-        self.0.strip_prefix(Self::OF_BROKER)?.parse().ok()
+        let name = self.0.strip_suffix(Self::DRILLS_SUFFIX).unwrap_or(&self.0);
+        name.strip_prefix(Self::OF_BROKER)?.parse().ok()
     }
 
     /// Whether this is [`Self::FIRST`].
@@ -148,7 +158,13 @@ impl OperatorName {
         *self.0 == *Self::FIRST
     }
 
-    /// Whether this operator can only read.
+    /// Whether this operator can run drills, although it is [read-only](Self::is_read_only).
+    #[must_use]
+    pub fn is_for_drills(&self) -> bool {
+        self.0.ends_with(Self::DRILLS_SUFFIX)
+    }
+
+    /// Whether this operator can change no setting, and gets no secret.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.0.ends_with(Self::READ_ONLY_SUFFIX)

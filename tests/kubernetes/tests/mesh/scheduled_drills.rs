@@ -88,6 +88,16 @@ fn a_schedule_proves_an_application_and_stops_at_a_broken_standby() {
     let may_read_secrets =
         format!("{HUB} auth can-i get secrets --as system:serviceaccount:tombolo-brokers:tombolo-drills");
     assert_eq!(operator.shell(&may_read_secrets).stdout, b"no\n");
+    let may_exec = may_read_secrets.replace("get secrets", "create pods --subresource exec");
+    assert_eq!(operator.shell(&may_exec).stdout, b"no\n");
+
+    println!("the identity of drills returns without a sync");
+    operator.succeeds(&format!(
+        "{HUB} delete secret tombolo-drills
+        {HUB} create job renewal --from cronjob/tombolo-drills-identity
+        {HUB} wait job renewal --for condition=Complete --timeout 3m
+        {HUB} get secret tombolo-drills"
+    ));
 }
 
 fn release(operator: &Operator<'_>, schedule: &str) {

@@ -41,6 +41,7 @@ impl OperatorService {
         let operators = all.into_iter().map(|(name, standing)| v1::OperatorInfo {
             name: name.to_string(),
             read_only: name.is_read_only(),
+            drills: name.is_for_drills(),
             revoked: standing == Standing::Revoked,
         });
         Ok(v1::ListOperatorsReply {
