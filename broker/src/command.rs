@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tombolo_clusterset::model::platform::Platform;
+use tombolo_clusterset::model::policy::Restriction;
 use tombolo_clusterset::model::settings::Settings;
 use tombolo_clusterset::model::steering::{ClusterLabels, Cost};
 use tombolo_clusterset::operations::drain::Schedule;
@@ -100,6 +102,8 @@ pub struct Join {
     pub cluster: ClusterId,
     /// The cluster's description.
     pub description: Description,
+    /// What the cluster runs on, if it has stated that.
+    pub platform: Option<Platform>,
     /// Replace an existing member with the same id.
     pub replace: bool,
     /// The certificate that the cluster gets.
@@ -145,6 +149,8 @@ pub enum Command {
         hash: [u8; 32],
         cluster: ClusterId,
         ttl_ms: u64,
+        /// None: a revocation of its creator leaves the token valid.
+        creator: Option<OperatorName>,
     },
     RevokeToken {
         id: TokenId,
@@ -155,6 +161,12 @@ pub enum Command {
         /// Log index of the join that the caller's certificate belongs to; 0 if the proposing broker does not send it.
         joined: u64,
         issued: Issued,
+    },
+    /// Records what the membership that began at log index `joined` runs on.
+    SetPlatform {
+        cluster: ClusterId,
+        joined: u64,
+        platform: Platform,
     },
     Leave {
         cluster: ClusterId,
@@ -304,6 +316,8 @@ pub enum Command {
     },
     /// Changes all of these settings, or none.
     Apply(Settings),
+    /// An operator has set or cleared these restrictions. Members stop keeping those that they had before the last restore.
+    Settle(BTreeSet<Restriction>),
     /// Advances the replicated clock and removes expired items.
     Tick,
     /// Sets the replicated clock to the leader's wall clock, and moves all deadlines with it.

@@ -36,6 +36,8 @@ pub const JOIN_HASHES_MAX: usize = 100_000;
 pub const RESERVATIONS_MAX: usize = 10_000;
 /// Confined namespaces. Each new watch stream gets all of them.
 pub const CONFINEMENTS_MAX: usize = 2_000;
+/// Recorded decisions about restrictions since the last restore: two for each service. Watchers get them in one message.
+pub const SETTLED_MAX: usize = 20_000;
 /// Operators that can be created, revoked ones included: those of a large team over many years.
 pub const OPERATORS_MAX: usize = 5_000;
 

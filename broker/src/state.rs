@@ -19,6 +19,7 @@ mod members;
 mod operators;
 pub mod refusal;
 mod residency;
+mod restore;
 mod settings;
 mod stored;
 mod tokens;
@@ -41,6 +42,7 @@ pub use foreign::ForeignRecord;
 pub use members::{Admission, IssuedKey, Member};
 pub use operators::Standing;
 pub use refusal::{Class, Refusal};
+pub use restore::LastRestore;
 pub use tokens::TokenRecord;
 pub(crate) use tokens::millis;
 pub use trust::{DeniedKey, Stage, Trust, truncated_lagging};
@@ -69,7 +71,7 @@ pub enum EntryKey {
     Trust,
     /// A running drill.
     Drill(DrillId),
-    /// Addresses of the brokers.
+    /// Addresses of the brokers, and their last restore.
     Brokers,
 }
 
@@ -117,6 +119,8 @@ pub struct State {
     pub brokers: Brokers,
     /// The operators that were created or revoked.
     pub operators: BTreeMap<OperatorName, Standing>,
+    /// What members must know about the last restore.
+    pub last_restore: LastRestore,
 }
 
 /// Result of applying one log entry.
@@ -179,7 +183,8 @@ impl Entry<'_> {
                 hash,
                 cluster,
                 ttl_ms,
-            } => self.create_token(id, hash, cluster, ttl_ms),
+                creator,
+            } => self.create_token(id, hash, cluster, ttl_ms, creator),
             Command::RevokeToken { id } => self.revoke_token(id),
             Command::Join(join) => self.join(*join),
             Command::Renew {
@@ -187,6 +192,11 @@ impl Entry<'_> {
                 joined,
                 issued,
             } => self.renew(&cluster, joined, issued),
+            Command::SetPlatform {
+                cluster,
+                joined,
+                platform,
+            } => self.set_platform(&cluster, joined, platform),
             Command::Leave { cluster } => self.remove_member(&cluster),
             Command::Evict { cluster } => self.evict(&cluster),
             Command::InStream {
@@ -256,6 +266,7 @@ impl Entry<'_> {
             Command::SetCluster { cluster, change } => self.set_cluster(cluster, change),
             Command::Confine { namespace, label } => self.confine(namespace, label),
             Command::Apply(settings) => self.apply_settings(&settings),
+            Command::Settle(restrictions) => self.settle(restrictions),
             Command::Tick => Ok(Reply::Done),
             Command::CorrectClock { to_ms } => self.correct_clock(to_ms),
         }
@@ -325,6 +336,7 @@ impl State {
     ///
     /// `now` is in seconds since the Unix epoch. It makes the incarnation unique, so that two restores of one back-up differ.
     pub fn begin_incarnation(&mut self, now: u64, broker: u64, addresses: crate::command::BrokerAddresses) {
+        self.last_restore = LastRestore::from_backup(self);
         self.incarnation = now.max(self.incarnation + 1);
         self.tokens.clear();
         self.drills.running = None;

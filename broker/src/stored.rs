@@ -16,7 +16,7 @@ mod steering;
 use tombolo_wire::convert::InvalidField;
 
 pub use command::{decode_batch, encode_batch, encode_commands, encoded_len};
-pub use format::{FORMAT, OutdatedBrokers};
+pub use format::{FORMAT, OutdatedBrokers, format_of_commands};
 pub use outcome::CommandResult;
 pub use state::{decode_state, encode_state};
 

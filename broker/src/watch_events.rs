@@ -78,6 +78,8 @@ impl EntryValue {
                 addresses: broker_addresses(state),
                 names: broker_names(state),
                 removed: state.brokers.retired.iter().copied().collect(),
+                restored_from: state.last_restore.backup.map(Into::into),
+                settled: state.last_restore.settled.iter().map(Into::into).collect(),
             })),
         })
     }
@@ -147,13 +149,19 @@ pub(crate) fn export_key(service: &ServiceKey, cluster: &ClusterId) -> v1::Expor
 }
 
 /// The changes that a watcher at `revision` does not have yet. A new stream always gets the running drill, which clients
-/// do not cache.
+/// do not cache. It also gets the members with a platform, which a cache of 0.7 lacks.
 #[must_use]
 pub fn missed_changes(state: &State, changes: &WatchLog, revision: u64, is_new_stream: bool) -> CatchUp {
     let mut missed = changes.since(revision, state.applied);
     if let (CatchUp::Changes(keys), true) = (&mut missed, is_new_stream) {
         let running = state.drills.running.iter();
         keys.extend(running.map(|running| EntryKey::Drill(running.drill.id)));
+
+        let stated = state
+            .members
+            .values()
+            .filter(|member| member.view.platform.is_some());
+        keys.extend(stated.map(|member| EntryKey::Member(member.view.id.clone())));
     }
     missed
 }

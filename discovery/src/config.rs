@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Deserializer};
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::model::endpoint::IpFamily;
+use tombolo_clusterset::model::platform::Platform;
 use tombolo_daemon::address::HostPort;
 use tombolo_trust::PinnedRoot;
 use tombolo_wire::local::{ClusterSite, FileLayout};
@@ -37,6 +38,17 @@ pub enum PlatformSection {
     Directory(DirectorySection),
     /// `[agent.kubernetes]`.
     Kubernetes(KubernetesSection),
+}
+
+impl PlatformSection {
+    /// What the member tells the brokers that it runs on.
+    #[must_use]
+    pub fn kind(&self) -> Platform {
+        match self {
+            Self::Directory(_) => Platform::Machine,
+            Self::Kubernetes(_) => Platform::Kubernetes,
+        }
+    }
 }
 
 /// A directory of manifests.
@@ -72,6 +84,8 @@ pub struct KubernetesSection {
     pub node_mode: bool,
     /// Taints and conditions that announce the end of a node. Default: those of AWS, Karpenter, GKE and AKS.
     pub node_notices: Vec<String>,
+    /// The clients that may call imports besides the pods and nodes of the cluster. Default: none.
+    pub client_ranges: Vec<IpNet>,
     /// The clusterset to join with a secret of the cluster. Default: none; a join needs a token.
     pub join: Option<JoinSection>,
 }
@@ -108,6 +122,7 @@ impl Default for KubernetesSection {
             check_dns: true,
             istio_kinds: false,
             node_mode: false,
+            client_ranges: Vec::new(),
             join: None,
             node_notices: [
                 "aws-node-termination-handler/spot-itn",

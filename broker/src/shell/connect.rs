@@ -164,11 +164,11 @@ impl Peers {
         self.outdated.lock().record(id, format, now);
     }
 
-    /// Whether broker `id` runs, and cannot read what this broker writes.
+    /// Whether broker `id` runs, and cannot read `format`.
     #[must_use]
-    pub fn is_outdated(&self, id: u64) -> bool {
+    pub fn cannot_read(&self, id: u64, format: u32) -> bool {
         let now = self.seams.clock.now().into_std();
-        self.outdated.lock().contains(id, now)
+        self.outdated.lock().cannot_read(id, format, now)
     }
 
     fn channel(&self, id: u64, address: SocketAddr) -> Channel {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::model::policy::Restriction;
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::clock::unix_ms;
 use tombolo_daemon::{Seams, Shutdown};
@@ -164,13 +165,32 @@ impl Broker {
 
     /// Proposes a command and returns its reply and log index. A refusal is returned as a status.
     async fn decide(&self, command: Command) -> Result<(Reply, u64), Status> {
-        let CommitResult { mut outcomes, index } =
-            self.group.propose(vec![command]).await.map_err(group_status)?;
-        match outcomes.pop() {
-            Some(CommandResult::Done(reply)) => Ok((reply, index)),
-            Some(CommandResult::Refused { class, message }) => Err(refused(class, message)),
-            None => Err(Status::internal("the leader returned no outcome")),
+        reply_of(self.group.propose(vec![command]).await.map_err(group_status)?)
+    }
+
+    /// Like [`Self::decide`], but None if a broker of the group can read the command only after its upgrade.
+    async fn decide_if_readable(&self, command: Command) -> Result<Option<(Reply, u64)>, Status> {
+        let result = self.group.propose(vec![command]).await.map_err(group_status)?;
+        (!result.needs_upgrade()).then(|| reply_of(result)).transpose()
+    }
+
+    /// Lets members end what they have kept of `restrictions` since a restore. Call it after the operator's change is committed.
+    async fn settle(&self, restrictions: impl IntoIterator<Item = Restriction>) -> Result<(), Status> {
+        let restrictions = restrictions.into_iter().collect();
+        let unsettled = self.read(|state| state.unsettled(restrictions));
+        if unsettled.is_empty() {
+            return Ok(());
         }
+
+        // The change itself has succeeded. If a member keeps such a restriction, `status` goes on naming it.
+        if self
+            .decide_if_readable(Command::Settle(unsettled))
+            .await?
+            .is_none()
+        {
+            tracing::warn!("members can end kept restrictions only after all brokers are upgraded");
+        }
+        Ok(())
     }
 
     /// Proposes a command whose reply is not needed.
@@ -178,6 +198,15 @@ impl Broker {
         Ok(v1::Committed {
             log_index: self.decide(command).await?.1,
         })
+    }
+}
+
+/// The reply to a single command, and its log index.
+fn reply_of(mut result: CommitResult) -> Result<(Reply, u64), Status> {
+    match result.outcomes.pop() {
+        Some(CommandResult::Done(reply)) => Ok((reply, result.index)),
+        Some(CommandResult::Refused { class, message }) => Err(refused(class, message)),
+        None => Err(Status::internal("the leader returned no outcome")),
     }
 }
 
@@ -275,10 +304,21 @@ fn operator<T>(broker: &Broker, request: &Request<T>) -> Result<OperatorName, St
     Ok(name.clone())
 }
 
-/// The name of an operator that may also change things. A broker that lags may not know of its revocation, so it catches up first.
+/// The name of an operator that may also change things.
 async fn administrator<T: Sync>(broker: &Broker, request: &Request<T>) -> Result<OperatorName, Status> {
-    let name = operator(broker, request)?;
+    let name = drill_operator(broker, request).await?;
     if name.is_read_only() {
+        return Err(Status::permission_denied(format!(
+            "the operator {name} can only read, and run drills; use the identity of another one"
+        )));
+    }
+    Ok(name)
+}
+
+/// The name of an operator that may run drills. A broker that lags may not know of its revocation, so it catches up first.
+async fn drill_operator<T: Sync>(broker: &Broker, request: &Request<T>) -> Result<OperatorName, Status> {
+    let name = operator(broker, request)?;
+    if name.is_read_only() && !name.is_for_drills() {
         return Err(Status::permission_denied(format!(
             "the operator {name} can only read; use the identity of another one"
         )));

@@ -97,6 +97,7 @@ impl Entry<'_> {
         brokers.active.remove(&id);
         brokers.names.remove(&id);
         brokers.retired.insert(id);
+        self.delete_tokens_of_revoked();
         self.changed.insert(EntryKey::Brokers);
         Ok(Reply::Done)
     }

@@ -111,6 +111,7 @@ impl Entry<'_> {
                 hash: hash.0,
                 expires_ms: self.state.clock_ms.saturating_add(millis(TOKEN_TTL_MAX)),
                 used_by: None,
+                creator: None,
             };
             self.state
                 .join_hashes

@@ -1,6 +1,7 @@
 //! Members: joins, certificate renewals, publish epochs, leases, removal.
 
 use bytes::Bytes;
+use tombolo_clusterset::model::platform::Platform;
 use tombolo_clusterset::{ClusterId, ClusterView, Lease};
 use tombolo_trust::{CLOCK_SKEW_MAX, Fingerprint};
 
@@ -41,6 +42,17 @@ pub struct Member {
     pub keys: Vec<IssuedKey>,
     /// The newest intermediate certificate, DER.
     pub intermediate: Bytes,
+}
+
+impl Member {
+    /// Whether the record changes if the member states `platform`. A machine stays one until it joins again. Otherwise it could claim
+    /// the trust that other members have in a Kubernetes cluster.
+    #[must_use]
+    pub fn takes_platform(&self, platform: Platform) -> bool {
+        self.view
+            .platform
+            .is_none_or(|recorded| recorded != platform && recorded != Platform::Machine)
+    }
 }
 
 /// Result of a successful join check.
@@ -103,6 +115,7 @@ impl Entry<'_> {
             token,
             cluster,
             description,
+            platform,
             issued,
             ..
         } = join;
@@ -138,6 +151,7 @@ impl Entry<'_> {
                 lease: Lease::Unknown,
                 steering,
                 labels,
+                platform,
             },
             joined: self.index,
             trust_acked: 0,
@@ -183,6 +197,20 @@ impl Entry<'_> {
         Ok(Reply::Issued {
             certificate: issued.certificate,
         })
+    }
+
+    /// Records the platform of the membership that began at log index `joined`.
+    pub(super) fn set_platform(&mut self, cluster: &ClusterId, joined: u64, platform: Platform) -> Verdict {
+        let member = self.member(cluster)?;
+        if joined != member.joined {
+            return Err(Refusal::NotAMember(cluster.clone()));
+        }
+
+        if member.takes_platform(platform) {
+            member.view.platform = Some(platform);
+            self.changed.insert(EntryKey::Member(cluster.clone()));
+        }
+        Ok(Reply::Done)
     }
 
     /// Removes a member that leaves or is evicted: its exports, its lease and the trust in its keys. Only a declared cluster keeps

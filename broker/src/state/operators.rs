@@ -67,6 +67,7 @@ impl Entry<'_> {
             return Err(Refusal::TooManyOperators);
         }
         operators.insert(name, Standing::Revoked);
+        self.delete_tokens_of_revoked();
         Ok(Reply::Done)
     }
 }

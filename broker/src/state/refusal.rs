@@ -38,7 +38,9 @@ pub enum Refusal {
     ClustersetMissing,
 
     // Tokens and joining.
-    #[error("join token {0} is unknown to this clusterset; create one with `tombolo token create`")]
+    #[error(
+        "join token {0} is unknown to this clusterset, or was revoked; create one with `tombolo token create`"
+    )]
     TokenUnknown(String),
     #[error("join token {0} has been used; a token joins once: create another with `tombolo token create`")]
     TokenUsed(String),
@@ -189,7 +191,7 @@ pub enum Refusal {
     BrokerUnknown(u64),
     #[error("broker {0} is the last one; removing it would destroy the clusterset")]
     LastBroker(u64),
-    #[error("broker {0} is older than 0.7, and cannot read this change; upgrade it to 0.7 first")]
+    #[error("broker {0} runs an older release, and cannot read this change; upgrade it first")]
     BrokerOutdated(u64),
 
     // Operators.

@@ -1,7 +1,7 @@
 //! Join tokens: single-use, expiring, stored as hashes.
 
 use tombolo_clusterset::ClusterId;
-use tombolo_trust::{Fingerprint, SecretHash, TokenId};
+use tombolo_trust::{Fingerprint, OperatorName, SecretHash, TokenId};
 
 use super::{Entry, Refusal, State, Verdict};
 use crate::command::Reply;
@@ -18,6 +18,8 @@ pub struct TokenRecord {
     pub expires_ms: u64,
     /// The key that joined with it; None while it is unused.
     pub used_by: Option<Fingerprint>,
+    /// The operator that has created it. None for a join hash, and if a broker of 0.7 was running.
+    pub creator: Option<OperatorName>,
 }
 
 impl TokenRecord {
@@ -95,7 +97,12 @@ impl Entry<'_> {
         hash: [u8; 32],
         cluster: ClusterId,
         ttl_ms: u64,
+        creator: Option<OperatorName>,
     ) -> Verdict {
+        // The revocation can reach the log between the check of the operator's certificate and this command.
+        if let Some(creator) = creator.as_ref().filter(|name| self.state.is_revoked(name)) {
+            return Err(Refusal::OperatorRevoked(creator.clone()));
+        }
         if !(1_000..=millis(TOKEN_TTL_MAX)).contains(&ttl_ms) {
             return Err(Refusal::TokenTtl(ttl_ms));
         }
@@ -125,6 +132,7 @@ impl Entry<'_> {
                 hash,
                 expires_ms,
                 used_by: None,
+                creator,
             },
         );
         Ok(Reply::Done)
@@ -136,6 +144,15 @@ impl Entry<'_> {
             .remove(&id)
             .map(|_| Reply::Done)
             .ok_or_else(|| Refusal::TokenUnknown(id.to_string()))
+    }
+
+    /// Deletes the unused tokens of revoked operators. A used one stays, so that a cluster whose answer got lost can ask again.
+    pub(super) fn delete_tokens_of_revoked(&mut self) {
+        let mut tokens = std::mem::take(&mut self.state.tokens);
+        let is_revoked = |name: &OperatorName| self.state.is_revoked(name);
+
+        tokens.retain(|_, token| token.used_by.is_some() || !token.creator.as_ref().is_some_and(is_revoked));
+        self.state.tokens = tokens;
     }
 
     pub(super) fn expire_tokens(&mut self) {

@@ -8,11 +8,11 @@ use tombolo_wire::{convert, v1};
 
 use super::messages::{self as stored, command::Body};
 use super::records::{
-    load_address, load_broker, load_dns_name, load_grant, load_operator, load_reservation, load_trust_domain,
-    store_broker, store_grant, store_reservation,
+    load_address, load_broker, load_creator, load_dns_name, load_grant, load_operator, load_reservation,
+    load_trust_domain, store_broker, store_creator, store_grant, store_reservation,
 };
 use super::steering::{store_cluster_change, store_confinement};
-use super::{Corrupt, FORMAT, array, required};
+use super::{Corrupt, FORMAT, array, format_of_commands, required};
 use crate::command::{Batch, Command, Join, RotationStep, StreamPosition};
 
 /// Encodes a log entry.
@@ -20,7 +20,7 @@ use crate::command::{Batch, Command, Join, RotationStep, StreamPosition};
 pub fn encode_batch(batch: &Batch) -> Bytes {
     let commands = batch.commands.iter().map(store).collect();
     stored::Batch {
-        format: FORMAT,
+        format: format_of_commands(&batch.commands),
         unix_ms: batch.unix_ms,
         commands,
     }
@@ -50,11 +50,10 @@ pub fn decode_batch(bytes: Bytes) -> Result<Batch, Corrupt> {
 /// Encodes commands that are forwarded to the leader. The leader sets the time.
 #[must_use]
 pub fn encode_commands(commands: &[Command]) -> Bytes {
-    let commands = commands.iter().map(store).collect();
     stored::Batch {
-        format: FORMAT,
+        format: format_of_commands(commands),
         unix_ms: 0,
-        commands,
+        commands: commands.iter().map(store).collect(),
     }
     .encode_to_vec()
     .into()
@@ -85,11 +84,13 @@ fn store(command: &Command) -> stored::Command {
             hash,
             cluster,
             ttl_ms,
+            creator,
         } => Body::CreateToken(stored::CreateToken {
             id: Bytes::copy_from_slice(id.as_bytes()),
             hash: Bytes::copy_from_slice(hash),
             cluster: cluster.to_string(),
             ttl_ms: *ttl_ms,
+            creator: store_creator(creator.as_ref()),
         }),
         Command::RevokeToken { id } => Body::RevokeToken(Bytes::copy_from_slice(id.as_bytes())),
         Command::Join(join) => Body::Join(stored::Join {
@@ -97,6 +98,7 @@ fn store(command: &Command) -> stored::Command {
             hash: Bytes::copy_from_slice(&join.hash),
             cluster: join.cluster.to_string(),
             description: Some((&join.description).into()),
+            platform: convert::platform_value(join.platform),
             replace: join.replace,
             issued: Some((&join.issued).into()),
         }),
@@ -108,6 +110,15 @@ fn store(command: &Command) -> stored::Command {
             cluster: cluster.to_string(),
             joined: *joined,
             issued: Some(issued.into()),
+        }),
+        Command::SetPlatform {
+            cluster,
+            joined,
+            platform,
+        } => Body::SetPlatform(stored::SetPlatform {
+            cluster: cluster.to_string(),
+            joined: *joined,
+            platform: convert::platform_value(Some(*platform)),
         }),
         Command::Leave { cluster } => Body::Leave(cluster.to_string()),
         Command::Evict { cluster } => Body::Evict(cluster.to_string()),
@@ -250,6 +261,9 @@ fn store(command: &Command) -> stored::Command {
         Command::Apply(settings) => Body::Apply(stored::Apply {
             settings: convert::setting_messages(settings),
         }),
+        Command::Settle(restrictions) => Body::Settle(stored::Settle {
+            restrictions: restrictions.iter().map(Into::into).collect(),
+        }),
         Command::Tick => Body::Tick(stored::Tick {}),
         Command::CorrectClock { to_ms } => Body::CorrectClock(*to_ms),
     };
@@ -275,6 +289,7 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 hash: array("hash", &create.hash)?,
                 cluster: cluster_id(&create.cluster)?,
                 ttl_ms: create.ttl_ms,
+                creator: load_creator(&create.creator)?,
             },
             Body::RevokeToken(id) => Command::RevokeToken {
                 id: TokenId::from_bytes(array("id", &id)?),
@@ -284,6 +299,7 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 hash: array("hash", &join.hash)?,
                 cluster: cluster_id(&join.cluster)?,
                 description: required("description", join.description)?.try_into()?,
+                platform: convert::platform(join.platform),
                 replace: join.replace,
                 issued: required("issued", join.issued)?.try_into()?,
             })),
@@ -291,6 +307,11 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 cluster: cluster_id(&renew.cluster)?,
                 joined: renew.joined,
                 issued: required("issued", renew.issued)?.try_into()?,
+            },
+            Body::SetPlatform(set) => Command::SetPlatform {
+                cluster: cluster_id(&set.cluster)?,
+                joined: set.joined,
+                platform: required("platform", convert::platform(set.platform))?,
             },
             Body::Leave(cluster) => Command::Leave {
                 cluster: cluster_id(&cluster)?,
@@ -441,6 +462,10 @@ fn load(command: stored::Command) -> Result<Command, Corrupt> {
                 label: Some(confinement.label).filter(|label| !label.is_empty()),
             },
             Body::Apply(apply) => Command::Apply(convert::settings(&apply.settings)?),
+            Body::Settle(settle) => {
+                let restrictions = settle.restrictions.iter().map(TryInto::try_into);
+                Command::Settle(restrictions.collect::<Result<_, _>>()?)
+            }
             Body::Tick(stored::Tick {}) => Command::Tick,
             Body::CorrectClock(to_ms) => Command::CorrectClock { to_ms },
         },

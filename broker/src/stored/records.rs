@@ -106,6 +106,15 @@ pub(super) fn load_operator(text: &str) -> Result<OperatorName, Corrupt> {
     OperatorName::parse(text).map_err(|error| Corrupt::new("an operator", error))
 }
 
+/// An empty text is an unknown creator.
+pub(super) fn load_creator(text: &str) -> Result<Option<OperatorName>, Corrupt> {
+    (!text.is_empty()).then(|| load_operator(text)).transpose()
+}
+
+pub(super) fn store_creator(creator: Option<&OperatorName>) -> String {
+    creator.map(ToString::to_string).unwrap_or_default()
+}
+
 pub(super) fn load_fingerprint(field: &'static str, bytes: &[u8]) -> Result<Fingerprint, Corrupt> {
     Ok(Fingerprint::from_bytes(array(field, bytes)?))
 }

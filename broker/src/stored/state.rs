@@ -8,18 +8,19 @@ use tombolo_clusterset::operations::drain::Drain;
 use tombolo_clusterset::{ClusterId, ClusterView, Drill, ExportRecord, Label, Namespace};
 use tombolo_trust::TokenId;
 
+use super::format::format_of_state;
 use super::messages as stored;
 use super::records::{
-    load_broker, load_dns_name, load_fingerprint, load_grant, load_operator, load_reservation,
-    load_trust_domain, store_broker, store_grant, store_reservation,
+    load_broker, load_creator, load_dns_name, load_fingerprint, load_grant, load_operator, load_reservation,
+    load_trust_domain, store_broker, store_creator, store_grant, store_reservation,
 };
 use super::settings::{load_settings, store_settings};
 use super::steering::store_confinement;
 use super::{Corrupt, FORMAT, array, required};
 use crate::command::StreamPosition;
 use crate::state::{
-    Brokers, DeniedKey, Drills, FinishedDrill, IssuedKey, Member, RunningDrill, Stage, Standing, State,
-    TokenRecord, Trust,
+    Brokers, DeniedKey, Drills, FinishedDrill, IssuedKey, LastRestore, Member, RunningDrill, Stage, Standing,
+    State, TokenRecord, Trust,
 };
 
 /// Encodes a state.
@@ -46,6 +47,7 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         service_grants,
         declared,
         join_hashes,
+        last_restore,
     } = state;
     let finished = |drill: &FinishedDrill| stored::FinishedDrill {
         drill: Some((&drill.drill).into()),
@@ -53,7 +55,7 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         report: drill.report.clone().unwrap_or_default(),
     };
     stored::State {
-        format: FORMAT,
+        format: format_of_state(state),
         incarnation: *incarnation,
         clusterset: clusterset.as_ref().map(ToString::to_string).unwrap_or_default(),
         clock_ms: *clock_ms,
@@ -100,6 +102,8 @@ pub fn encode_state(state: &State) -> Vec<u8> {
             .iter()
             .map(|id| Bytes::copy_from_slice(id.as_bytes()))
             .collect(),
+        restored_from: last_restore.backup.map(Into::into),
+        settled: last_restore.settled.iter().map(Into::into).collect(),
         retired: brokers.retired.iter().copied().collect(),
         operators: operators
             .iter()
@@ -194,6 +198,11 @@ pub fn decode_state(bytes: Bytes) -> Result<State, Corrupt> {
             .join_hashes
             .insert(TokenId::from_bytes(array("join_hashes", id)?));
     }
+    let settled = stored_state.settled.iter().map(TryInto::try_into);
+    state.last_restore = LastRestore {
+        backup: stored_state.restored_from.map(Into::into),
+        settled: settled.collect::<Result<_, _>>()?,
+    };
     state.drills = load_drills(
         stored_state.running,
         stored_state.finished,
@@ -219,6 +228,7 @@ fn store_token(id: TokenId, token: &TokenRecord) -> stored::Token {
         hash: Bytes::copy_from_slice(&token.hash),
         cluster: token.cluster.to_string(),
         expires_ms: token.expires_ms,
+        creator: store_creator(token.creator.as_ref()),
         used_by: token
             .used_by
             .map(|key| Bytes::copy_from_slice(key.as_bytes()))
@@ -237,6 +247,7 @@ fn load_token(token: &stored::Token) -> Result<(TokenId, TokenRecord), Corrupt> 
         hash: array("hash", &token.hash)?,
         expires_ms: token.expires_ms,
         used_by,
+        creator: load_creator(&token.creator)?,
     };
     Ok((TokenId::from_bytes(array("id", &token.id)?), record))
 }

@@ -94,6 +94,25 @@ async fn a_restored_clusterset_is_a_new_incarnation() {
             _ => None,
         })
         .await;
+    // An operator clears a grant that the restored brokers do not have, and members learn of that.
+    let cleared = v1::Setting {
+        name: "shop/cart".to_owned(),
+        value: Some(v1::setting::Value::Importers(v1::setting::Clusters {
+            all: true,
+            clusters: Vec::new(),
+        })),
+    };
+    let request = v1::ApplyRequest {
+        settings: vec![cleared],
+        dry_run: false,
+    };
+    operator.at(restored.api).apply(request).await.unwrap();
+    watch
+        .until(|event| match entry_of(event) {
+            Some(Entry::Brokers(brokers)) => (brokers.settled.len() == 1).then_some(()),
+            _ => None,
+        })
+        .await;
     // The restored group accepts writes.
     operator.join(restored.api, "north").await;
     node.stop().await;

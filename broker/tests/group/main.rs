@@ -9,3 +9,4 @@ mod operators;
 mod several;
 mod start;
 mod sync;
+mod upgrade;

@@ -92,7 +92,11 @@ async fn a_watcher_sees_published_exports_and_resumes_after_a_reconnect() {
 
     let mut watch = east.watch(api, done.incarnation, done.revision).await.unwrap();
     let first = watch.next().await.unwrap();
-    let (record, _) = export_of(&first).expect("the watch resumes with the change, not with the full state");
+    assert!(
+        matches!(first, Event::Apply(_)),
+        "the watch resumes without the full state"
+    );
+    let (record, _) = watch.until(export_of).await;
     assert_eq!(record.export.unwrap().slices[0].endpoints.len(), 3);
     let deleted = watch.until(|event| match event {
         Event::Delete(delete) => delete.key.clone(),

@@ -64,6 +64,7 @@ pub(crate) fn create(byte: u8, name: &str) -> Command {
         hash: hash(byte),
         cluster: cluster(name),
         ttl_ms: 60_000,
+        creator: None,
     }
 }
 
@@ -75,6 +76,7 @@ pub(crate) fn join(byte: u8, name: &str) -> Command {
         description: describe(name),
         replace: false,
         issued: issued(byte, 1),
+        platform: None,
     }))
 }
 
@@ -197,4 +199,16 @@ pub(crate) fn start(drill: Drill) -> Command {
         force: false,
         starter: None,
     }
+}
+
+/// The format of a log entry with `command`. It is the first field of the message.
+pub(crate) fn format_of(command: &Command) -> u8 {
+    let batch = Batch {
+        unix_ms: NOW,
+        commands: vec![command.clone()],
+    };
+    let stored = encode_batch(&batch);
+
+    assert_eq!(decode_batch(stored.clone()), Ok(batch));
+    stored[1]
 }

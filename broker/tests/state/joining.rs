@@ -28,6 +28,7 @@ fn joining_is_refused_with_a_reason() {
         hash: hash(50),
         cluster: cluster("x"),
         ttl_ms,
+        creator: None,
     };
     let table = [
         (join(99, "south"), "is unknown to this clusterset"),
@@ -52,6 +53,7 @@ fn joining_is_refused_with_a_reason() {
                 hash: hash(8),
                 cluster: cluster("x"),
                 ttl_ms: 5_000,
+                creator: None,
             },
             "exists already with another secret",
         ),
@@ -112,6 +114,7 @@ fn commands_over_a_limit_are_refused() {
             hash: [0; 32],
             cluster: cluster("x"),
             ttl_ms: 60_000,
+            creator: None,
         });
     }
     assert_eq!(log.refused(create(250, "y")), Refusal::TooManyTokens);

@@ -60,6 +60,13 @@ impl Log {
         verdict
     }
 
+    /// The format in which the state is stored. It is the first field of the message.
+    pub(crate) fn format(&self) -> u8 {
+        let stored = encode_state(&self.state);
+        assert_eq!(decode_state(stored.clone().into()).as_ref(), Ok(&self.state));
+        stored[1]
+    }
+
     pub(crate) fn done(&mut self, command: Command) -> Reply {
         self.decide(command).unwrap()
     }

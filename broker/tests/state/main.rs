@@ -9,11 +9,14 @@ mod external;
 mod group;
 mod joining;
 mod log;
+mod platforms;
 mod publishing;
 mod replays;
 mod residency;
+mod restores;
 mod settings;
 mod streams;
+mod tokens;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,6 +35,8 @@ use tombolo_broker::watch_events::missed_changes;
 use tombolo_broker::watch_log::{CatchUp, WatchLog};
 use tombolo_clusterset::model::endpoint::{IpFamily, Protocol};
 use tombolo_clusterset::model::export::SessionAffinity;
+use tombolo_clusterset::model::platform::Platform;
+use tombolo_clusterset::model::policy::Restriction;
 use tombolo_clusterset::model::share::Share;
 use tombolo_clusterset::operations::drill::HttpFault;
 use tombolo_clusterset::{

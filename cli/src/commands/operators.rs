@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
+use tombolo_clusterset::shortened_list;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_trust::{OperatorName, new_key_and_csr};
 use tombolo_wire::v1;
@@ -12,21 +13,38 @@ use tonic::transport::Channel;
 
 use crate::args::{GlobalOptions, Operator};
 use crate::operator::known_brokers::remember;
+use crate::operator::view::now_unix_ms;
 use crate::operator::{BrokerConnector, certificate_and_roots, status_error};
-use crate::output::{print, print_line, table};
+use crate::output::{print, print_line, table, warn};
+
+/// Most tokens that a warning names.
+const TOKENS_NAMED_MAX: usize = 10;
 
 #[derive(Debug, Serialize)]
 struct OperatorItem {
     name: String,
     read_only: bool,
+    drills: bool,
     revoked: bool,
 }
 
 pub(crate) async fn run(target: &GlobalOptions, command: Operator) -> Result<()> {
     let mut client = BrokerConnector::from_target(target)?.connect().await?;
     match command {
-        Operator::Create { name, read_only, out } => {
-            let name = if read_only && !name.is_read_only() {
+        Operator::Create {
+            name,
+            read_only,
+            drills,
+            out,
+        } => {
+            ensure!(
+                drills || !name.is_for_drills(),
+                "an operator whose name ends with {} can run drills; pass --drills, or choose another name",
+                OperatorName::DRILLS_SUFFIX
+            );
+            let name = if drills && !name.is_for_drills() {
+                format!("{name}{}", OperatorName::DRILLS_SUFFIX)
+            } else if read_only && !name.is_read_only() {
                 format!("{name}{}", OperatorName::READ_ONLY_SUFFIX)
             } else {
                 name.to_string()
@@ -52,7 +70,8 @@ pub(crate) async fn run(target: &GlobalOptions, command: Operator) -> Result<()>
                 .revoke_operator(request)
                 .await
                 .map_err(|status| status_error(&status))?;
-            print_line(&format!("revoked the operator {name}"))
+            print_line(&format!("revoked the operator {name}"))?;
+            warn_of_tokens_without_creator(&mut client).await
         }
     }
 }
@@ -85,6 +104,26 @@ async fn create(client: &mut OperatorClient<Channel>, name: &str, out: &Path) ->
     Ok(())
 }
 
+/// A revocation cannot delete these tokens, although the revoked operator may have created them.
+async fn warn_of_tokens_without_creator(client: &mut OperatorClient<Channel>) -> Result<()> {
+    let reply = client.list_tokens(v1::ListTokensRequest {}).await;
+    let tokens = reply.map_err(|status| status_error(&status))?.into_inner().tokens;
+
+    let open = tokens
+        .iter()
+        .filter(|token| !token.used && token.expires_unix_ms > now_unix_ms());
+    let unknown = open.filter(|token| token.creator.is_empty());
+    let named = Vec::from_iter(unknown.map(|token| format!("{} for {}", token.token_id, token.cluster)));
+
+    if !named.is_empty() {
+        warn(&format!(
+            "these unused join tokens name no creator, and stay valid: {}; `tombolo token revoke` ends one",
+            shortened_list(&named, TOKENS_NAMED_MAX)
+        ));
+    }
+    Ok(())
+}
+
 async fn list(client: &mut OperatorClient<Channel>) -> Result<Vec<OperatorItem>> {
     let reply = client.list_operators(v1::ListOperatorsRequest {}).await;
     let operators = reply
@@ -94,10 +133,12 @@ async fn list(client: &mut OperatorClient<Channel>) -> Result<Vec<OperatorItem>>
     let item = |v1::OperatorInfo {
                     name,
                     read_only,
+                    drills,
                     revoked,
                 }| OperatorItem {
         name,
         read_only,
+        drills,
         revoked,
     };
     Ok(operators.into_iter().map(item).collect())
@@ -107,6 +148,7 @@ fn as_table(items: &[OperatorItem]) -> String {
     let rows = items.iter().map(|item| {
         let access = match item {
             OperatorItem { revoked: true, .. } => "revoked",
+            OperatorItem { drills: true, .. } => "drills",
             OperatorItem { read_only: true, .. } => "read-only",
             OperatorItem { .. } => "full",
         };

@@ -147,6 +147,7 @@ pub(crate) fn snapshot(others: &[(&str, &str)]) -> Snapshot {
             lease: Lease::Alive,
             labels: Default::default(),
             steering: Default::default(),
+            platform: None,
         };
         snapshot.clusters.insert(id(name), view);
     }

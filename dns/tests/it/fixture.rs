@@ -134,6 +134,7 @@ pub(crate) fn snapshot(imports: impl IntoIterator<Item = Import>) -> Snapshot {
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),
+        platform: None,
     };
     Snapshot {
         version: Version {

@@ -177,6 +177,7 @@ impl World {
             lease: Lease::Alive,
             labels: Default::default(),
             steering: Default::default(),
+            platform: None,
         };
         self.snapshot.clusters.insert(id(cluster), view);
         self

@@ -18,6 +18,7 @@ pub mod merge;
 pub mod name;
 pub mod own_name;
 pub mod places;
+pub mod platform;
 pub mod pod_name;
 pub mod pods;
 pub mod policy;

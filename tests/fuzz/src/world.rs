@@ -225,12 +225,14 @@ pub fn clusterset_of(choice: u8) -> State {
             root: fingerprint(1),
             not_after_ms: START + 3_600_000,
         },
+        platform: None,
     };
     let create = Command::CreateToken {
         id: token,
         hash,
         cluster: cluster(choice),
         ttl_ms: 60_000,
+        creator: None,
     };
     let mut state = State::default();
     let batch = Batch {

@@ -220,6 +220,7 @@ impl Agent {
             addresses: vips.into(),
             local_first: true,
             has_health_path: false,
+            platform: tombolo_clusterset::model::platform::Platform::Machine,
         };
         let mut reconciler = Reconciler::new(setup, restored, now_ms);
         reconciler.set_capacities(self.disk.capacities.clone(), now_ms, &mut env.rng);

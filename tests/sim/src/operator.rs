@@ -114,6 +114,7 @@ impl Operator {
             hash,
             cluster: cluster.clone(),
             ttl_ms: 3_600_000,
+            creator: None,
         };
         let join = Command::Join(Box::new(Join {
             token,
@@ -122,6 +123,7 @@ impl Operator {
             description,
             replace,
             issued,
+            platform: None,
         }));
         self.call(vec![create, join], Some(number), env);
     }

@@ -96,6 +96,7 @@ pub fn view(id: &str, gateways: &[SocketAddr]) -> ClusterView {
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),
+        platform: None,
     }
 }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::model::settings::JoinHash;
 use tombolo_trust::{JoinSecret, SecretHash, TokenId};
+use tombolo_wire::convert::platform;
 use tombolo_wire::v1;
 use tombolo_wire::v1::membership_server::Membership;
 use tonic::{Code, Request, Response, Status};
@@ -108,6 +109,21 @@ impl MembershipService {
         self.check(join, hash).map_err(status_of)
     }
 
+    /// While the group upgrades, a cluster joins without its platform, like one of 0.7. Its publish stream records the platform later.
+    async fn commit_join(&self, join: Join) -> Result<Reply, Status> {
+        let mut join = Box::new(join);
+        if let Some((reply, _)) = self
+            .broker
+            .decide_if_readable(Command::Join(join.clone()))
+            .await?
+        {
+            return Ok(reply);
+        }
+
+        join.platform = None;
+        Ok(self.broker.decide(Command::Join(join)).await?.0)
+    }
+
     /// `hash` is that of the caller's secret, if it has no token.
     fn check(&self, join: &Join, hash: Option<&JoinHash>) -> Result<Admission, Refusal> {
         let wall = self.broker.unix_ms();
@@ -161,12 +177,13 @@ impl Membership for MembershipService {
             hash,
             cluster: cluster.clone(),
             description,
+            platform: platform(request.platform),
             replace,
             issued,
         };
         // Only requests with a valid token may write to the log.
         self.admit(&join, join_hash.as_ref()).await?;
-        let intermediate = certificate(self.broker.decide(Command::Join(Box::new(join))).await?.0)?;
+        let intermediate = certificate(self.commit_join(join).await?)?;
         tracing::info!(%cluster, %token, replace, "cluster joined");
         let trust = bundle(&self.broker.trust()?);
         let (brokers, incarnation) = self

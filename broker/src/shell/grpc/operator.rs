@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tombolo_clusterset::model::policy::Restriction;
 use tombolo_clusterset::operations::drill::history::Starter;
 use tombolo_clusterset::{Drill, DrillId, Namespace};
 use tombolo_daemon::address::DnsName;
@@ -27,7 +28,7 @@ use tombolo_wire::v1::operator_server::Operator;
 use tonic::{Request, Response, Status};
 
 use super::watch::full_state;
-use super::{Broker, administrator, authority_status, cluster_id, invalid, operator};
+use super::{Broker, administrator, authority_status, cluster_id, drill_operator, invalid, operator};
 use crate::command::{BrokerAddresses, Command, Reply};
 use crate::limits::CHUNK_BYTES;
 use crate::shell::authority::random;
@@ -77,13 +78,21 @@ impl Operator for OperatorService {
         let token = JoinToken::mint(random, trust.trust_domain, trust.signing.key, cluster.clone());
         let hash = *token.secret_hash().as_bytes();
         let id = token.id();
-        let command = Command::CreateToken {
+        let command = |creator| Command::CreateToken {
             id,
             hash,
             cluster: cluster.clone(),
             ttl_ms: request.ttl_ms,
+            creator,
         };
-        self.broker.decide(command).await?;
+        // While the group upgrades, the token is like one that its older brokers would create.
+        let created = self
+            .broker
+            .decide_if_readable(command(Some(name.clone())))
+            .await?;
+        if created.is_none() {
+            self.broker.decide(command(None)).await?;
+        }
         tracing::info!(operator = %name, %cluster, token = %id, "join token created");
         let expires_unix_ms = self
             .broker
@@ -107,6 +116,11 @@ impl Operator for OperatorService {
                 cluster: token.cluster.to_string(),
                 expires_unix_ms: token.expires_ms,
                 used: token.used_by.is_some(),
+                creator: token
+                    .creator
+                    .as_ref()
+                    .map(ToString::to_string)
+                    .unwrap_or_default(),
             };
             state.tokens.iter().map(info).collect()
         });
@@ -135,6 +149,10 @@ impl Operator for OperatorService {
                 cluster: cluster.clone(),
             })
             .await?;
+        self.broker
+            .settle([Restriction::MemberRemoval(cluster.clone())])
+            .await?;
+
         let Reply::Removed {
             exports: exports_removed,
         } = reply
@@ -167,10 +185,13 @@ impl Operator for OperatorService {
         let importers = (!request.clear).then_some(importers);
         let command = Command::SetGrant {
             key: key.clone(),
-            exporter,
+            exporter: exporter.clone(),
             importers: importers.clone(),
         };
         let committed = self.broker.commit(command).await?;
+        self.broker
+            .settle([Restriction::Grant(key.clone(), exporter)])
+            .await?;
         tracing::info!(operator = %by, service = %key, exporter = request.exporter, ?importers, "grant changed");
         Ok(Response::new(committed))
     }
@@ -186,10 +207,11 @@ impl Operator for OperatorService {
         let named = clusters("clusters", &request.clusters)?;
         let clusters = (!request.clear).then_some(named);
         let command = Command::Reserve {
-            namespace,
+            namespace: namespace.clone(),
             clusters: clusters.clone(),
         };
         let committed = self.broker.commit(command).await?;
+        self.broker.settle([Restriction::Reservation(namespace)]).await?;
         tracing::info!(operator = %by, namespace = request.namespace, exporters = ?clusters, "reservation changed");
         Ok(Response::new(committed))
     }
@@ -456,13 +478,18 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::StartDrillRequest>,
     ) -> Result<Response<v1::StartDrillReply>, Status> {
-        let name = administrator(&self.broker, &request).await?;
+        let name = drill_operator(&self.broker, &request).await?;
         let request = request.into_inner();
         let drill = request
             .drill
             .as_ref()
             .ok_or_else(|| Status::invalid_argument("field drill: is missing"))?;
         let mut drill = Drill::try_from(drill).map_err(invalid)?;
+        if name.is_for_drills() && (request.force || drill.real) {
+            return Err(Status::permission_denied(format!(
+                "the operator {name} cannot use --force or --real; use the identity of another one"
+            )));
+        }
 
         self.catch_up().await?;
         let checked = self.broker.read(|state| state.check_drill(&drill, request.force));
@@ -493,7 +520,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::StopDrillRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        let by = administrator(&self.broker, &request).await?;
+        let by = drill_operator(&self.broker, &request).await?;
         let id = DrillId(request.get_ref().drill);
         let committed = self.broker.commit(Command::StopDrill { id }).await?;
         tracing::info!(operator = %by, drill = id.0, "drill stopped");
@@ -543,7 +570,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<v1::RecordDrillRequest>,
     ) -> Result<Response<v1::Committed>, Status> {
-        let by = administrator(&self.broker, &request).await?;
+        let by = drill_operator(&self.broker, &request).await?;
         self.record_result(&by, request.into_inner())
             .await
             .map(Response::new)

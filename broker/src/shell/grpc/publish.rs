@@ -5,14 +5,17 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use tombolo_clusterset::model::platform::Platform;
 use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_trust::Fingerprint;
+use tombolo_wire::convert;
 use tombolo_wire::v1;
 use tombolo_wire::v1::publish_reply::Reply as Body;
 use tombolo_wire::v1::publish_request::Request as RequestBody;
@@ -20,13 +23,16 @@ use tonic::{Status, Streaming};
 
 use super::watch::not_a_member;
 use super::{Broker, check_version, group_status, invalid, refused};
-use crate::command::Reply;
+use crate::command::{Command, Reply};
 use crate::limits::{PUBLISH_BATCH_BYTES, PUBLISH_OPEN_TIMEOUT, PUBLISH_WINDOW};
 use crate::publishing::{Proposal, PublishStream, RequestEffect, description};
 use crate::shell::metrics::GaugeGuard;
 use crate::shell::raft::batcher::CommitResult;
-use crate::state::{Class, Refusal};
+use crate::state::{Class, Refusal, State};
 use crate::stored::CommandResult;
+
+/// Pause between attempts to record a platform. They fail until all brokers are upgraded.
+const PLATFORM_RETRY: Duration = Duration::from_secs(2);
 
 type Replies = ReceiverStream<Result<v1::PublishReply, Status>>;
 
@@ -111,7 +117,50 @@ async fn serve(
             "the first message of a publish stream must be `open`",
         ));
     };
-    let mut stream = open_stream(broker, publisher, open, replies).await?;
+    let platform = convert::platform(open.platform);
+    let stream = open_stream(Arc::clone(&broker), publisher, open, replies).await?;
+
+    let cluster = stream.cluster.clone();
+    let stated = stream.joined.zip(platform);
+    let recording = async {
+        if let Some((joined, platform)) = stated {
+            record_platform(&broker, &cluster, joined, platform).await;
+        }
+        std::future::pending().await
+    };
+
+    tokio::select! {
+        ended = follow(stream, requests, replies) => ended,
+        never = recording => never,
+    }
+}
+
+/// Records the platform that a member has stated. A command of its own does that, so that the stream works while the group upgrades.
+async fn record_platform(broker: &Broker, cluster: &ClusterId, joined: u64, platform: Platform) {
+    let is_unrecorded = |state: &State| {
+        let member = state.members.get(cluster);
+        member.is_some_and(|member| member.takes_platform(platform))
+    };
+
+    while broker.read(is_unrecorded) {
+        let command = Command::SetPlatform {
+            cluster: cluster.clone(),
+            joined,
+            platform,
+        };
+        if let Err(status) = broker.decide(command).await {
+            tracing::debug!(%cluster, reason = status.message(), "cannot record the platform yet");
+            sleep(PLATFORM_RETRY).await;
+        }
+    }
+}
+
+/// Handles the requests of an open stream.
+async fn follow(
+    mut stream: Stream,
+    mut requests: Streaming<v1::PublishRequest>,
+    replies: &mpsc::Sender<Result<v1::PublishReply, Status>>,
+) -> Result<(), Status> {
     let mut publish_rights = stream.broker.group.replica().publish_rights();
     // Check changes that were applied after the grant and before the subscription.
     stream.check_rights()?;

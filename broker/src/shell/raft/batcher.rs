@@ -17,7 +17,7 @@ use crate::limits::{BATCH_MAX_BYTES, BATCH_MAX_COMMANDS, PROPOSALS_MAX};
 use crate::shell::connect::Peers;
 use crate::shell::metrics::Metrics;
 use crate::state::Refusal;
-use crate::stored::{CommandResult, encode_batch, encoded_len};
+use crate::stored::{CommandResult, encode_batch, encoded_len, format_of_commands};
 
 /// The result of a committed and applied proposal. All its commands are in one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +37,12 @@ impl CommitResult {
             outcomes: vec![refusal; commands.len()],
             index: 0,
         }
+    }
+
+    /// Whether a broker of the group can read the commands only after its upgrade.
+    #[must_use]
+    pub fn needs_upgrade(&self) -> bool {
+        self.index == 0
     }
 }
 
@@ -93,13 +99,16 @@ impl Batcher {
     }
 }
 
-/// A running broker of the group that cannot read the next entry.
-fn outdated_broker(raft: &Raft, peers: &Peers) -> Option<u64> {
+/// A running broker of the group that cannot read `commands`.
+fn outdated_broker(raft: &Raft, peers: &Peers, commands: &[Command]) -> Option<u64> {
+    let format = format_of_commands(commands);
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let brokers = metrics.membership_config.membership().nodes();
 
-    brokers.map(|(id, _)| *id).find(|id| peers.is_outdated(*id))
+    brokers
+        .map(|(id, _)| *id)
+        .find(|id| peers.cannot_read(*id, format))
 }
 
 async fn write_batches(
@@ -123,23 +132,21 @@ async fn write_batches(
         (batch, left_over) = gather(first, || incoming.try_recv().ok());
         // Skip callers that gave up. They assume that nothing was written.
         batch.retain(|proposal| !proposal.answer.is_closed());
-        if batch.is_empty() {
-            continue;
-        }
-        if let Some(outdated) = outdated_broker(&raft, &peers) {
-            for proposal in batch {
-                let refused = CommitResult::refused(&proposal.commands, outdated);
-                // The caller may have given up; nothing was written.
-                let _ = proposal.answer.send(Ok(refused));
-            }
-            continue;
-        }
 
         let mut commands = Vec::new();
         let mut answers = Vec::with_capacity(batch.len());
         for proposal in batch {
+            if let Some(outdated) = outdated_broker(&raft, &peers, &proposal.commands) {
+                let refused = CommitResult::refused(&proposal.commands, outdated);
+                // The caller may have given up; nothing was written.
+                let _ = proposal.answer.send(Ok(refused));
+                continue;
+            }
             answers.push((proposal.commands.len(), proposal.answer));
             commands.extend(proposal.commands);
+        }
+        if answers.is_empty() {
+            continue;
         }
 
         let time = EntryTime::now(&*clock, &peers, &replica);

@@ -27,7 +27,7 @@ use crate::limits::{BATCH_MAX_BYTES, PROPOSE_TIMEOUT};
 use crate::shell::config::{Profile, Timing};
 use crate::shell::connect::{Lane, Peers};
 use crate::state::millis;
-use crate::stored::{CommandResult, encode_commands};
+use crate::stored::{CommandResult, encode_commands, format_of_commands};
 use crate::succession::Voter;
 
 /// Pause before the next attempt, unless the leadership changes earlier.
@@ -461,7 +461,7 @@ impl Group {
         address: SocketAddr,
         commands: &[Command],
     ) -> Result<CommitResult, AttemptError> {
-        if self.peers.is_outdated(id) {
+        if self.peers.cannot_read(id, format_of_commands(commands)) {
             return Ok(CommitResult::refused(commands, id));
         }
 

@@ -62,6 +62,7 @@ pub(crate) async fn join_with(
         csr: csr.to_vec().into(),
         unix_ms,
         replace,
+        platform: v1::Platform::Machine.into(),
         ..Default::default()
     };
     let reply = client.join(request).await?.into_inner();
@@ -155,6 +156,7 @@ impl Agent {
             protocol_version: 1,
             network: self.cluster.to_string(),
             epoch: held,
+            platform: v1::Platform::Machine.into(),
             unix_ms: now_ms(),
             ..Default::default()
         })

@@ -28,7 +28,7 @@ pub(crate) fn key() -> ServiceKey {
     ServiceKey::parse("shop/checkout").expect("a valid key")
 }
 
-fn member(cluster: &str, region: &str, block: u8, lease: Lease) -> (ClusterId, ClusterView) {
+pub(crate) fn member(cluster: &str, region: &str, block: u8, lease: Lease) -> (ClusterId, ClusterView) {
     let view = ClusterView {
         id: id(cluster),
         locality: Locality {
@@ -43,6 +43,7 @@ fn member(cluster: &str, region: &str, block: u8, lease: Lease) -> (ClusterId, C
         lease,
         labels: Default::default(),
         steering: Default::default(),
+        platform: None,
     };
     (id(cluster), view)
 }

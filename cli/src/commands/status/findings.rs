@@ -39,6 +39,8 @@ pub(super) fn of(
     findings.extend(service_findings(view));
     findings.extend(member_problems(view, replies));
     findings.extend(outdated::findings(replies));
+    let members = Vec::from_iter(view.records.members.values().map(|member| &member.view));
+    findings.extend(outdated::without_platform(&members));
     findings.extend(unencrypted_networks(view));
     if let Some(rotation) = rotation.filter(|rotation| rotation.stage != "steady") {
         let message = match rotation.lagging.as_slice() {

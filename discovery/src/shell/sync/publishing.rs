@@ -12,6 +12,7 @@ use tokio::time::{interval_at, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tombolo_clusterset::Export;
 use tombolo_daemon::seam::clock::unix_ms;
+use tombolo_wire::convert::platform_value;
 use tombolo_wire::refusal::SUPERSEDED;
 use tombolo_wire::v1;
 use tombolo_wire::v1::copy_report::Kind;
@@ -175,6 +176,7 @@ impl Session {
             gateways,
             network_gateways,
             ingresses,
+            platform: platform_value(Some(self.description.borrow().platform)),
             epoch,
             unix_ms: now_unix_ms,
         };

@@ -8,6 +8,7 @@ use crate::model::endpoint::Protocol;
 use crate::model::endpoint::{EXCLUDED_PORTS_LABEL, SIDECAR_LABEL};
 use crate::model::export::{ServicePort, ServiceSpec, ServiceType, SessionAffinity};
 use crate::model::extra_ports::{self, EXTRA_PORTS_ANNOTATION};
+use crate::model::foreign::ForeignDomain;
 use crate::model::name::{ClusterId, Namespace, ServiceKey, excerpt};
 use crate::model::priority::PRIORITY_ANNOTATION;
 use crate::model::remote_calls::REMOTE_CALLS_ANNOTATION;
@@ -243,6 +244,23 @@ pub fn subset_labels(annotation: Option<&str>) -> BTreeSet<String> {
     let named = annotation.unwrap_or_default().split(',').map(str::trim);
     let named = named.filter(|name| !name.is_empty());
     named.chain(SUBSET_LABELS).map(str::to_owned).collect()
+}
+
+/// Names a restriction that operators set and clear.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Restriction {
+    /// The grant of a service for one exporter.
+    Grant(ServiceKey, ClusterId),
+    /// The grant of a service for all exporters.
+    ServiceGrant(ServiceKey),
+    /// The reservation of a namespace.
+    Reservation(Namespace),
+    /// The confinement of a namespace.
+    Confinement(Namespace),
+    /// The removal of a member.
+    MemberRemoval(ClusterId),
+    /// The removal of another trust domain.
+    DomainRemoval(ForeignDomain),
 }
 
 /// The grants of a clusterset and the namespaces reserved for named clusters.

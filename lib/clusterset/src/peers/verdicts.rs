@@ -120,6 +120,7 @@ mod tests {
             lease,
             labels: Default::default(),
             steering: Default::default(),
+            platform: None,
         };
         snapshot.clusters.insert(id, view);
         snapshot

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use tombolo_clusterset::model::lease::Lease;
+use tombolo_clusterset::model::platform::Platform;
 use tombolo_clusterset::model::snapshot::ClusterView;
 use tombolo_clusterset::{Label, Locality};
 
@@ -26,6 +27,7 @@ impl TryFrom<&v1::ClusterView> for ClusterView {
             lease: known_value::<v1::Lease, _>("lease", view.lease)?,
             steering: steering(view.steering.as_ref())?,
             labels: cluster_labels(&view.labels)?,
+            platform: platform(view.platform),
         })
     }
 }
@@ -42,8 +44,30 @@ impl From<&ClusterView> for v1::ClusterView {
             lease: v1::Lease::from(view.lease).into(),
             steering: steering_message(view.steering),
             labels: label_messages(&view.labels),
+            platform: platform_value(view.platform),
         }
     }
+}
+
+/// Parses the platform of a member. One that this version does not know counts as a machine, which is believed least.
+#[must_use]
+pub fn platform(value: i32) -> Option<Platform> {
+    match v1::Platform::try_from(value) {
+        Ok(v1::Platform::Unspecified) => None,
+        Ok(v1::Platform::Kubernetes) => Some(Platform::Kubernetes),
+        Ok(v1::Platform::Machine) | Err(_) => Some(Platform::Machine),
+    }
+}
+
+/// The value of a field for the platform of a member.
+#[must_use]
+pub fn platform_value(platform: Option<Platform>) -> i32 {
+    let value = match platform {
+        None => v1::Platform::Unspecified,
+        Some(Platform::Kubernetes) => v1::Platform::Kubernetes,
+        Some(Platform::Machine) => v1::Platform::Machine,
+    };
+    value.into()
 }
 
 /// Parses the tunnel addresses of a cluster's gateways.

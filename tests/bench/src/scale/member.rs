@@ -184,6 +184,7 @@ impl Member {
             unix_ms: unix_ms(std::time::SystemTime::now()),
             network_gateways: Vec::new(),
             ingresses: Vec::new(),
+            platform: v1::Platform::Machine.into(),
         }
     }
 }

@@ -164,6 +164,7 @@ fn logs() -> Vec<Seed> {
         hash: [2; 32],
         cluster: world::cluster(0),
         ttl_ms: 60_000,
+        creator: None,
     };
     let upsert = Command::Upsert {
         epoch: 1,

@@ -133,6 +133,7 @@ fn member(id: &ClusterId) -> ClusterView {
         lease: Lease::Alive,
         steering: Steering::default(),
         labels: BTreeMap::new(),
+        platform: None,
     }
 }
 

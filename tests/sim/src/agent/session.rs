@@ -72,6 +72,7 @@ impl Agent {
                 unix_ms,
                 network_gateways: Vec::new(),
                 ingresses: Vec::new(),
+                platform: v1::Platform::Machine.into(),
             };
             env.net.send_frame(
                 env.now,

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tombolo_clusterset::model::foreign::{ForeignDomain, ForeignId, ForeignNameError};
+use tombolo_clusterset::model::policy::Restriction;
 use tombolo_trust::OperatorName;
 use tombolo_trust::foreign::{Bundle, is_unexpired};
 use tombolo_wire::v1;
@@ -71,8 +72,10 @@ impl OperatorService {
         by: &OperatorName,
         domain: &str,
     ) -> Result<v1::Committed, Status> {
-        let change = ExternalChange::RemoveDomain(domain.parse().map_err(invalid)?);
+        let removed: ForeignDomain = domain.parse().map_err(invalid)?;
+        let change = ExternalChange::RemoveDomain(removed.clone());
         let committed = self.broker.commit(Command::External(change)).await?;
+        self.broker.settle([Restriction::DomainRemoval(removed)]).await?;
         tracing::warn!(operator = %by, domain, "trust domain removed");
         Ok(committed)
     }

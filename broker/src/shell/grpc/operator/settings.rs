@@ -1,5 +1,7 @@
 //! Operator calls that read and apply the settings of the clusterset.
 
+use tombolo_clusterset::model::policy::Restriction;
+use tombolo_clusterset::model::settings::Setting;
 use tombolo_trust::OperatorName;
 use tombolo_wire::convert::{setting_messages, settings};
 use tombolo_wire::v1;
@@ -23,13 +25,14 @@ impl OperatorService {
         })
     }
 
-    /// Writes nothing if the state already has the settings. The broker must have caught up.
+    /// Writes no settings if the state already has them. The broker must have caught up.
     pub(super) async fn apply_settings(
         &self,
         by: &OperatorName,
         request: v1::ApplyRequest,
     ) -> Result<v1::ApplyReply, Status> {
         let wanted = settings(&request.settings).map_err(invalid)?;
+        let restrictions = Vec::from_iter(wanted.iter().filter_map(restriction_of));
         let state = self.broker.read(Clone::clone);
         let unix_ms = self.broker.unix_ms();
 
@@ -40,7 +43,11 @@ impl OperatorService {
         let plan = planned
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|refusal| refused(refusal.class(), refusal.to_string()))?;
-        if request.dry_run || plan.to_write.is_empty() {
+        if request.dry_run {
+            return Ok(plan.reply);
+        }
+        if plan.to_write.is_empty() {
+            self.broker.settle(restrictions).await?;
             return Ok(plan.reply);
         }
 
@@ -51,10 +58,25 @@ impl OperatorService {
             tracing::info!(operator = %by, setting = %new.path(), old, new = new.value(), "setting changed");
         }
         tracing::info!(operator = %by, changes = plan.changes.len(), log_index, "settings applied");
+        self.broker.settle(restrictions).await?;
 
         Ok(v1::ApplyReply {
             log_index,
             ..plan.reply
         })
+    }
+}
+
+/// The restriction that `setting` sets or clears.
+fn restriction_of(setting: &Setting) -> Option<Restriction> {
+    match setting {
+        Setting::Exporters(namespace, _) => Some(Restriction::Reservation(namespace.clone())),
+        Setting::ConfineBy(namespace, _) => Some(Restriction::Confinement(namespace.clone())),
+        Setting::Importers(service, _) => Some(Restriction::ServiceGrant(service.clone())),
+        Setting::Cluster(_)
+        | Setting::Labels(..)
+        | Setting::Weight(..)
+        | Setting::Cost(..)
+        | Setting::JoinHash(..) => None,
     }
 }

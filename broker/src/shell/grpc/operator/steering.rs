@@ -1,6 +1,7 @@
 //! Operator calls that move traffic: drains, the settings of clusters, and confinements.
 
 use tombolo_clusterset::Namespace;
+use tombolo_clusterset::model::policy::Restriction;
 use tombolo_clusterset::operations::drain::{Drain, End, Rules, Schedule};
 use tombolo_trust::OperatorName;
 use tombolo_wire::convert::{close_after, label_text};
@@ -111,7 +112,9 @@ impl OperatorService {
         let label = (!request.label.is_empty()).then(|| label_text(&request.label));
         let label = label.transpose().map_err(invalid)?;
 
+        let restriction = Restriction::Confinement(namespace.clone());
         let committed = self.broker.commit(Command::Confine { namespace, label }).await?;
+        self.broker.settle([restriction]).await?;
         tracing::info!(operator = %by, namespace = request.namespace, label = request.label, "confinement changed");
         Ok(committed)
     }

@@ -132,6 +132,7 @@ impl Group {
                 hash: hash(token),
                 cluster: world::cluster(cluster),
                 ttl_ms: ttl_ms.into(),
+                creator: None,
             },
             Request::RevokeToken { token } => Command::RevokeToken { id: token_id(token) },
             Request::Join {
@@ -149,6 +150,7 @@ impl Group {
                 description: description(self.now.saturating_add_signed(skew_ms.into())),
                 replace,
                 issued: self.issued(key),
+                platform: None,
             })),
             Request::Renew { cluster, key } => Command::Renew {
                 cluster: world::cluster(cluster),
