@@ -174,7 +174,7 @@ impl ImportView {
         let export = inputs
             .local_exports
             .get(key)
-            .filter(|_| inputs.watched.grants.may_export(&key.namespace, own));
+            .filter(|_| inputs.watched.may_export(&key.namespace, own));
         let Some(export) = export else {
             self.exports.remove(key);
             return;
@@ -190,7 +190,7 @@ impl ImportView {
             key: key.clone(),
             spec,
             slices,
-            granted: inputs.watched.grants.importers(key, own),
+            granted: inputs.watched.importers(key, own),
             remote_calls: limited::effective(stated, imported.map(|state| &*state.import)),
         };
         if self.exports.get(key).is_none_or(|old| **old != local) {
@@ -222,6 +222,7 @@ impl ImportView {
     ) -> Snapshot {
         let watched = watch.current();
         let mut clusters = watched.members.clone();
+        clusters.retain(|id, _| !watched.kept.has_removed(id));
         let own = clusters
             .entry(site.cluster.clone())
             .or_insert_with(|| ClusterView {
@@ -234,6 +235,7 @@ impl ImportView {
                 lease: Lease::Unknown,
                 steering: Steering::default(),
                 labels: BTreeMap::new(),
+                platform: None,
             });
         own.locality = site.locality.clone();
         own.network = site.network.clone();
@@ -259,7 +261,7 @@ impl ImportView {
             policies: SharedMap::new(),
             roots: watched.trust.roots.clone(),
             denied: watched.trust.denied.clone(),
-            foreign: watched.trust.foreign.clone(),
+            foreign: watched.foreign_bundles(),
             trust_domain: watched.trust.trust_domain.clone(),
         }
     }
@@ -281,12 +283,12 @@ pub fn records(
     let mut records: Vec<Arc<ExportRecord>> = admitted
         .into_iter()
         .flatten()
-        .filter(|(cluster, _)| *cluster != own)
+        .filter(|(cluster, _)| *cluster != own && watched.kept.may_export(&key.namespace, cluster))
         .map(|(_, record)| Arc::clone(record))
         .collect();
     let export = exports
         .get(key)
-        .filter(|_| watched.grants.may_export(&key.namespace, own));
+        .filter(|_| watched.may_export(&key.namespace, own));
     if let Some(export) = export {
         let own_record = admitted
             .and_then(|records| records.get(own))

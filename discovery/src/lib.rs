@@ -39,7 +39,6 @@ pub mod export_view;
 pub mod import_view;
 mod ingresses;
 pub mod key_sets;
-mod lost_restrictions;
 pub mod manifest;
 pub mod outages;
 pub mod platform;
@@ -51,6 +50,7 @@ pub mod shell;
 pub mod short_names;
 mod stand_ins;
 pub mod stored_state;
+mod undone_drains;
 pub mod vip;
 pub mod watched;
 

@@ -13,9 +13,12 @@ use std::sync::Arc;
 
 use rand::Rng;
 use tombolo_clusterset::balance::moves::Move;
+use tombolo_clusterset::model::platform::Platform;
 use tombolo_clusterset::model::snapshot::{GATEWAYS_MAX, PolicyObject, SharedMap};
 use tombolo_clusterset::operations::scaling::{Request, RequestError};
-use tombolo_clusterset::{ClusterId, LinkState, Locality, Namespace, ServiceKey, VerdictTracker, Verdicts};
+use tombolo_clusterset::{
+    ClusterId, LinkState, Locality, Namespace, ServiceKey, VerdictTracker, Verdicts, shortened_list,
+};
 use tombolo_traffic::token::fetched::KeySets;
 use tombolo_wire::convert::InvalidField;
 use tombolo_wire::local::ClusterSite;
@@ -27,10 +30,10 @@ use crate::export_identities::ExportIdentities;
 use crate::export_view::{ExportInputs, ExportView};
 use crate::import_view::ImportView;
 use crate::ingresses::Ingresses;
-use crate::lost_restrictions::LostRestrictions;
 use crate::manifest::{Change, Manifests};
 use crate::outages::Outages;
 use crate::platform::{AssignedAddresses, ClusterProblem, ExportState, OwnGateways};
+use crate::undone_drains::UndoneDrains;
 use crate::watched::{BatchStatus, Changes, ClustersetState, Trust, WatchError, WatchState};
 
 pub use self::output::{Publication, Step};
@@ -39,6 +42,9 @@ use self::refusals::Refusal;
 /// How often the snapshot reports that a broker has confirmed an unchanged state, milliseconds. Brokers confirm several times a
 /// second, but readers need the age of the snapshot only to the second.
 const CONFIRMATION_INTERVAL_MS: u64 = 5_000;
+
+/// Most kept restrictions that a warning names. Brokers cut long messages.
+const KEPT_NAMED_MAX: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Dirty {
@@ -53,6 +59,7 @@ enum Dirty {
 #[derive(Debug)]
 pub struct Reconciler {
     site: ClusterSite,
+    platform: Platform,
     /// Locality from the configuration. The platform fills in its empty parts.
     configured_locality: Locality,
     gateways: OwnGateways,
@@ -63,7 +70,7 @@ pub struct Reconciler {
     local_first: bool,
     /// The trust bundle in use.
     own_trust: Trust,
-    lost_restrictions: Option<LostRestrictions>,
+    undone_drains: Option<UndoneDrains>,
     manifests: Option<Manifests>,
     identities: ExportIdentities,
     identities_changed: bool,
@@ -100,6 +107,8 @@ pub struct Reconciler {
 pub struct Setup {
     /// Identity, network and data directory of this cluster.
     pub site: ClusterSite,
+    /// What it runs on.
+    pub platform: Platform,
     /// Gateway addresses from the configuration.
     pub gateways: Vec<SocketAddr>,
     /// Namespaces whose services are never exported.
@@ -135,6 +144,7 @@ impl Reconciler {
     pub fn new(setup: Setup, restored: SavedState, now_unix_ms: u64) -> Self {
         let Setup {
             site,
+            platform,
             mut gateways,
             denied,
             local_first,
@@ -147,6 +157,7 @@ impl Reconciler {
         Self {
             configured_locality: site.locality.clone(),
             site,
+            platform,
             is_advertised: !gateways.is_empty(),
             ingresses: Ingresses::new(has_health_path),
             gateways: OwnGateways {
@@ -156,7 +167,7 @@ impl Reconciler {
             denied,
             local_first,
             own_trust,
-            lost_restrictions: None,
+            undone_drains: None,
             manifests: None,
             identities: restored.identities,
             identities_changed: false,
@@ -362,7 +373,7 @@ impl Reconciler {
         if let Some(v1::watch_event::Event::InitDone(done)) = &event.event
             && (1..done.incarnation).contains(&self.watch.current().incarnation)
         {
-            self.lost_restrictions = Some(LostRestrictions::before(self.watch.current()));
+            self.undone_drains = Some(UndoneDrains::before(self.watch.current()));
         }
 
         let taken = self.watch.handle_event(event, reject)?;
@@ -383,19 +394,33 @@ impl Reconciler {
         Ok(taken)
     }
 
-    /// Takes the last state `before` a restore that this agent has not seen happen.
-    pub fn remember_restrictions(&mut self, before: &ClustersetState) {
-        self.lost_restrictions
-            .get_or_insert_with(|| LostRestrictions::before(before));
+    /// Takes the state that earlier replicas have stored. The first state of the brokers then keeps its restrictions.
+    pub fn remember_restrictions(&mut self, earlier: ClustersetState, incarnation: u64) {
+        if earlier.incarnation < incarnation {
+            self.undone_drains = Some(UndoneDrains::before(&earlier));
+        }
+        self.watch.continue_after(earlier);
     }
 
-    /// The restrictions that a restore of the brokers has undone, as a warning.
-    pub fn lost_restrictions(&mut self, now_unix_ms: u64) -> Option<ClusterProblem> {
-        let lost = self.lost_restrictions.as_mut()?;
-        let warning = lost.warning(self.watch.current(), now_unix_ms);
+    /// The warnings about what a restore of the brokers has lost.
+    pub fn restore_problems(&mut self, now_unix_ms: u64) -> Vec<ClusterProblem> {
+        let state = self.watch.current();
+        let drains = self
+            .undone_drains
+            .as_mut()
+            .and_then(|drains| drains.warning(state, now_unix_ms));
+        self.undone_drains.take_if(|_| drains.is_none());
 
-        self.lost_restrictions.take_if(|_| warning.is_none());
-        warning
+        let kept = state.kept.missing_in(state);
+        let kept = (!kept.is_empty()).then(|| ClusterProblem {
+            message: format!(
+                "the restore of the brokers has lost {}, which this member keeps",
+                shortened_list(&kept, KEPT_NAMED_MAX)
+            ),
+            advice: "repeat each one, or end it with `tombolo grant clear`, `release` or `unconfine`; a removal ends when you repeat it".to_owned(),
+            is_warning: true,
+        });
+        kept.into_iter().chain(drains).collect()
     }
 
     /// Uses a state that another replica has stored, until a broker sends the current one.

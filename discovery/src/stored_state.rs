@@ -93,7 +93,7 @@ impl StoredState {
         Ok(cached)
     }
 
-    /// Whether `state` has newer members, trust or grants. False after a restore, because the leader must still read this state.
+    /// Whether `state` has newer members, trust or grants. False after a restore, because the leader must store the exports too.
     #[must_use]
     pub fn lacks_access_of(&self, cluster: &ClusterId, state: &ClustersetState) -> bool {
         let is_older = self.version.trust_domain == state.trust.trust_domain
@@ -109,7 +109,19 @@ impl StoredState {
 /// Whether two states have the same members, trust and grants.
 #[must_use]
 pub fn has_same_access(one: &ClustersetState, other: &ClustersetState) -> bool {
-    one.trust == other.trust && one.grants == other.grants && one.members.keys().eq(other.members.keys())
+    let members = |state: &ClustersetState| {
+        Vec::from_iter(
+            state
+                .members
+                .values()
+                .map(|member| (member.id.clone(), member.platform)),
+        )
+    };
+
+    one.trust == other.trust
+        && one.grants == other.grants
+        && one.kept == other.kept
+        && members(one) == members(other)
 }
 
 /// The last state that this replica has stored.

@@ -3,12 +3,14 @@
 //! [`WatchState::handle_event`] processes the events of the watch stream in order. Readers see only complete batches: a full state
 //! replaces the previous one at InitDone, deltas apply at Progress. An incomplete batch of a broken stream is dropped.
 
+mod kept;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message as _;
+use tombolo_clusterset::model::foreign::ForeignBundles;
 use tombolo_clusterset::model::policy::Grants;
 use tombolo_clusterset::model::snapshot::{EndpointChanges, endpoints_digest};
 use tombolo_clusterset::operations::drill::{Drill, DrillId};
@@ -16,6 +18,7 @@ use tombolo_clusterset::{ClusterId, ClusterView, ExportRecord, Namespace, Servic
 use tombolo_wire::convert::{self, InvalidField};
 use tombolo_wire::v1;
 
+pub use self::kept::{KeptRestrictions, LastRestore};
 pub use self::stream::{BatchStatus, MAX_BATCH, WatchError, WatchState};
 
 /// Most clusters in one list. The design limit is 250; the rest is room for clusters that left within one batch.
@@ -31,7 +34,7 @@ pub struct Trust {
     /// SHA-256 of the public key of each denied intermediate.
     pub denied: Vec<[u8; 32]>,
     /// The roots of other trust domains.
-    pub foreign: tombolo_clusterset::model::foreign::ForeignBundles,
+    pub foreign: ForeignBundles,
     /// Log index of the last change.
     pub revision: u64,
 }
@@ -56,8 +59,12 @@ pub struct ClustersetState {
     pub members: BTreeMap<ClusterId, ClusterView>,
     /// Exports by service and cluster.
     pub records: BTreeMap<ServiceKey, BTreeMap<ClusterId, Arc<ExportRecord>>>,
-    /// Grants and reservations.
+    /// The grants and reservations of the brokers. Decisions about access must use the methods of this type, which add `kept`.
     pub grants: Grants,
+    /// The restrictions that a restore has taken from the brokers.
+    pub kept: KeptRestrictions,
+    /// What the brokers say about that restore.
+    pub last_restore: LastRestore,
     /// Trust.
     pub trust: Trust,
     /// Drills. At most one is running.
@@ -79,7 +86,7 @@ pub struct Changes {
     pub any: bool,
     /// The share, weight or cost of a member changed.
     pub steering: bool,
-    /// Members joined, left or moved to another network.
+    /// Members joined, left, moved to another network or stated their platform.
     pub members: bool,
     /// A drill began or ended.
     pub drills: bool,
@@ -90,6 +97,38 @@ pub struct Changes {
 }
 
 impl ClustersetState {
+    /// The clusters that may use the export of `key` by `exporter`. None: all members.
+    #[must_use]
+    pub fn importers(&self, key: &ServiceKey, exporter: &ClusterId) -> Option<BTreeSet<ClusterId>> {
+        kept::common(
+            self.grants.importers(key, exporter),
+            self.kept.importers(key, exporter),
+        )
+    }
+
+    /// Whether `importer` may use the export of `key` by another cluster.
+    #[must_use]
+    pub fn may_import(&self, key: &ServiceKey, exporter: &ClusterId, importer: &ClusterId) -> bool {
+        let kept = self.kept.importers(key, exporter);
+        self.grants.may_import(key, exporter, importer) && kept.is_none_or(|kept| kept.contains(importer))
+    }
+
+    /// Whether `cluster` may export from `namespace`.
+    #[must_use]
+    pub fn may_export(&self, namespace: &Namespace, cluster: &ClusterId) -> bool {
+        self.grants.may_export(namespace, cluster) && self.kept.may_export(namespace, cluster)
+    }
+
+    /// The roots of the other trust domains that this cluster trusts.
+    #[must_use]
+    pub fn foreign_bundles(&self) -> ForeignBundles {
+        let mut bundles = Arc::clone(&self.trust.foreign);
+        if bundles.keys().any(|domain| self.kept.distrusts(domain)) {
+            Arc::make_mut(&mut bundles).retain(|domain, _| !self.kept.distrusts(domain));
+        }
+        bundles
+    }
+
     /// Adds or replaces one entry.
     ///
     /// # Errors
@@ -110,7 +149,7 @@ impl ClustersetState {
                 let moved = self
                     .members
                     .get(&view.id)
-                    .is_none_or(|old| old.network != view.network);
+                    .is_none_or(|old| old.network != view.network || old.platform != view.platform);
                 changes.members |= moved;
                 changes.steering |= self
                     .members
@@ -156,7 +195,20 @@ impl ClustersetState {
             Entry::Brokers(brokers) => {
                 self.brokers = [brokers.addresses.as_slice(), &brokers.names].concat();
                 self.removed_brokers = brokers.removed.iter().copied().collect();
+                self.last_restore = LastRestore {
+                    backup: brokers.restored_from.map(Into::into),
+                    // This build keeps no restriction that it cannot name.
+                    settled: brokers
+                        .settled
+                        .iter()
+                        .filter_map(|name| name.try_into().ok())
+                        .collect(),
+                };
                 changes.brokers = true;
+            }
+            Entry::Kept(kept) => {
+                self.kept = KeptRestrictions::try_from(kept).map_err(|invalid| invalid.within("kept"))?;
+                changes.all = true;
             }
         }
         Ok(())
@@ -278,12 +330,16 @@ impl ClustersetState {
             addresses: self.brokers.clone(),
             removed: self.removed_brokers.iter().copied().collect(),
             names: Vec::new(),
+            restored_from: self.last_restore.backup.map(Into::into),
+            settled: self.last_restore.settled.iter().map(Into::into).collect(),
         });
+        let kept = (!self.kept.is_empty()).then(|| Entry::Kept((&self.kept).into()));
         let all = members
             .chain(records)
             .chain(grants)
             .chain(reservations)
             .chain(confinements)
+            .chain(kept)
             .chain([trust, brokers]);
         all.map(|entry| v1::Entry { entry: Some(entry) }).collect()
     }

@@ -262,9 +262,9 @@ fn publish(file: &File, temporary: &Path, out: &Path) -> Result<()> {
         .with_context(|| format!("cannot write the folder {}", folder.display()))
 }
 
-/// Members follow the restored state as soon as they connect.
+/// Members keep some of these, but only those that they have seen. The brokers enforce none.
 pub(crate) const LOST_RESTRICTIONS: &str = "\
-Every change after the backup is lost. Repeat these restrictions before the members can reach the broker:
+The brokers have lost every change after the backup. Repeat these restrictions:
   evictions                           `tombolo evict`
   the file of settings                `tombolo apply`
   grants and reserved namespaces      `tombolo grant set`, `tombolo grant reserve`

@@ -113,7 +113,7 @@ impl BrokerRecords {
             Entry::Drill(drill) => {
                 self.drill = Some(Drill::try_from(&drill).map_err(|invalid| invalid.within("drill"))?);
             }
-            Entry::Brokers(_) => {}
+            Entry::Brokers(_) | Entry::Kept(_) => {}
         }
         Ok(())
     }
@@ -194,6 +194,7 @@ mod tests {
             lease: v1::Lease::Alive.into(),
             labels: Default::default(),
             steering: Default::default(),
+            platform: Default::default(),
         };
         v1::Member {
             view: Some(view),

@@ -319,7 +319,7 @@ fn contributions(
     for record in records {
         let cluster = &record.export.cluster;
         let is_member = inputs.watched.members.contains_key(cluster);
-        let usable = cluster == own || (is_member && inputs.watched.grants.may_import(key, cluster, own));
+        let usable = cluster == own || (is_member && inputs.watched.may_import(key, cluster, own));
         let Some(serves) = merged.serves.get(cluster).filter(|_| usable) else {
             continue;
         };

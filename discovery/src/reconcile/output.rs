@@ -77,6 +77,7 @@ impl Reconciler {
         };
 
         Description {
+            platform: self.platform,
             locality: self.site.locality.clone(),
             network: self.site.network.clone(),
             gateways,
@@ -136,6 +137,9 @@ impl Reconciler {
             .snapshot(&self.watch, &self.site, &self.gateways, self.local);
         snapshot.services = self.services.with_failover(&snapshot.imports);
         snapshot.policies = self.policies.clone();
+        if let Some(own) = snapshot.clusters.get_mut(&self.site.cluster) {
+            own.platform.get_or_insert(self.platform);
+        }
         if snapshot.roots.is_empty() {
             snapshot.roots.clone_from(&self.own_trust.roots);
             snapshot.trust_domain.clone_from(&self.own_trust.trust_domain);

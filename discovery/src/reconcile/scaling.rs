@@ -83,6 +83,11 @@ impl Reconciler {
             .flat_map(BTreeMap::values);
         let others: Vec<_> = records
             .filter(|record| record.export.cluster != own.cluster)
+            .filter(|record| {
+                watched
+                    .kept
+                    .may_export(&own.key.namespace, &record.export.cluster)
+            })
             .cloned()
             .collect();
 
@@ -90,8 +95,7 @@ impl Reconciler {
             .iter()
             .map(|record| &record.export.cluster)
             .chain([&own.cluster]);
-        let importers =
-            exporters.filter_map(|id| Some((id.clone(), watched.grants.importers(&own.key, id)?)));
+        let importers = exporters.filter_map(|id| Some((id.clone(), watched.importers(&own.key, id)?)));
 
         ScaledService {
             request,

@@ -30,6 +30,7 @@ fn reconciler_with(restored: SavedState, now: u64) -> Reconciler {
         addresses: VipBook::new(vec!["127.11.64.0/20".parse().unwrap()]).into(),
         local_first: true,
         has_health_path: false,
+        platform: Platform::Machine,
     };
     Reconciler::new(setup, restored, now)
 }
@@ -96,6 +97,7 @@ fn a_name_that_has_never_resolved_keeps_the_published_gateways() {
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),
+        platform: None,
     };
     let watched = ClustersetState {
         members: [(own.id.clone(), own)].into(),
@@ -442,6 +444,7 @@ fn proven_clusters_are_kept_while_they_are_on_the_same_network() {
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),
+        platform: None,
     };
     let members = [view("near", "net"), view("moved", "wan")];
     let watched = ClustersetState {

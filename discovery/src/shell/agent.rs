@@ -97,7 +97,6 @@ pub struct Agent {
     /// The IP addresses of `gateway.advertise`.
     pub(super) advertised: watch::Receiver<Vec<SocketAddr>>,
     pub(super) lost_restrictions: watch::Sender<Vec<ClusterProblem>>,
-    pub(super) before_restore: mpsc::Receiver<ClustersetState>,
     pub(super) trust_ack: Arc<watch::Sender<TrustAck>>,
     pub(super) incarnation: watch::Sender<u64>,
     pub(super) no_publisher: watch::Sender<bool>,
@@ -109,6 +108,24 @@ pub struct Agent {
     pub(super) blockers: Blockers,
     pub(super) metrics: Metrics,
     pub(super) seams: Seams,
+}
+
+/// Two ways to load the state that the platform has stored. Each begins only when the agent needs it.
+#[derive(Debug)]
+pub struct StoredLoads<W, R> {
+    /// Ends when the agent has waited long enough for a broker.
+    pub(super) without_brokers: W,
+    /// For an agent whose first state comes from restored brokers.
+    pub(super) after_restore: R,
+}
+
+/// The comparison of the stored state with the first one of the brokers. Only the stored one has what a restore has lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    NotNeeded,
+    /// The brokers have this incarnation. Their messages wait for the stored state.
+    Loading(u64),
+    Done,
 }
 
 /// State of the loop itself: connection, timers and pending work.
@@ -124,6 +141,7 @@ struct LoopState {
     directory_error: Option<String>,
     /// No broker has answered in time, and the agent serves what it has.
     has_waited: bool,
+    comparison: Comparison,
     retry_store_at: Option<Instant>,
     /// When an address may be free for an import that has none.
     retry_allocation_at: Option<Instant>,
@@ -139,8 +157,15 @@ struct LoopState {
     cache_first: bool,
 }
 
+impl LoopState {
+    fn is_loading(&self) -> bool {
+        matches!(self.comparison, Comparison::Loading(_))
+    }
+}
+
 impl Agent {
-    /// Runs until the drain begins, then stores the cache. Without a state of the clusterset, it serves nothing before `stored` ends.
+    /// Runs until the drain begins, then stores the cache. Without a state of the clusterset, it serves nothing before
+    /// `stored.without_brokers` ends.
     ///
     /// # Errors
     /// If the tasks that feed the agent have died.
@@ -150,7 +175,10 @@ impl Agent {
         mut from_broker: mpsc::Receiver<FromBroker>,
         mut questions: mpsc::Receiver<Question>,
         mut links: Option<watch::Receiver<Arc<LinkTable>>>,
-        stored: impl Future<Output = Option<CacheContents>>,
+        stored: StoredLoads<
+            impl Future<Output = Option<CacheContents>>,
+            impl Future<Output = Option<CacheContents>>,
+        >,
         shutdown: Shutdown,
     ) -> TaskResult {
         let mut state = LoopState {
@@ -163,6 +191,7 @@ impl Agent {
             trust_changed: self.reconciler.has_clusterset_state(),
             directory_error: None,
             has_waited: false,
+            comparison: Comparison::NotNeeded,
             retry_store_at: None,
             retry_allocation_at: None,
             serve_at: None,
@@ -174,7 +203,9 @@ impl Agent {
         };
         self.reconciler.set_key_sets(self.key_sets.borrow().clone());
         self.share_state();
-        let mut stored = std::pin::pin!(stored);
+        self.report_lost_restrictions(unix_ms(self.seams.clock.wall()));
+        let mut earlier = std::pin::pin!(stored.after_restore);
+        let mut stored = std::pin::pin!(stored.without_brokers);
         loop {
             let drill_end = self
                 .drill
@@ -194,9 +225,10 @@ impl Agent {
                     self.update_links(&table);
                     self.send_view(&mut state);
                 }
-                Some(message) = from_broker.recv() => {
+                Some(message) = from_broker.recv(), if !state.is_loading() => {
                     self.handle_broker_message(message, &mut state);
                     for _ in 1..BURST {
+                        if state.is_loading() { break }
                         let Ok(message) = from_broker.try_recv() else { break };
                         self.handle_broker_message(message, &mut state);
                     }
@@ -220,9 +252,11 @@ impl Agent {
                 () = at(state.serve_at) => {}
                 () = at(state.verdicts_at) => self.send_view(&mut state),
                 () = at(drill_end) => { self.drill.send_replace(None); }
-                Some(before) = self.before_restore.recv() => {
-                    self.reconciler.remember_restrictions(&before);
-                    self.report_lost_restrictions(unix_ms(self.seams.clock.wall()));
+                earlier = &mut earlier, if state.is_loading() => {
+                    let comparison = std::mem::replace(&mut state.comparison, Comparison::Done);
+                    if let (Some(earlier), Comparison::Loading(incarnation)) = (earlier, comparison) {
+                        self.reconciler.remember_restrictions(earlier.watched, incarnation);
+                    }
                 }
                 stored = &mut stored, if !state.has_waited && !self.reconciler.has_clusterset_state() => {
                     state.has_waited = true;
@@ -246,7 +280,7 @@ impl Agent {
     }
 
     fn report_lost_restrictions(&mut self, unix_ms: u64) {
-        let lost = Vec::from_iter(self.reconciler.lost_restrictions(unix_ms));
+        let lost = self.reconciler.restore_problems(unix_ms);
         self.lost_restrictions
             .send_if_modified(|known| std::mem::replace(known, lost.clone()) != lost);
     }
@@ -369,6 +403,14 @@ impl Agent {
             // The watch was dropped because of an error. Its remaining events are ignored.
             FromBroker::Event(_) if state.broker.is_none() => {}
             FromBroker::Event(event) => {
+                if let Some(v1::watch_event::Event::Init(init)) = &event.event
+                    && init.incarnation > 1
+                    && state.comparison == Comparison::NotNeeded
+                    && !self.reconciler.has_clusterset_state()
+                {
+                    state.comparison = Comparison::Loading(init.incarnation);
+                }
+
                 let metrics = &self.metrics;
                 let reject = |invalid: tombolo_wire::convert::InvalidField| {
                     metrics.watch_rejected.inc();

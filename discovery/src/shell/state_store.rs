@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_daemon::backoff::Backoff;
@@ -11,7 +11,7 @@ use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::at;
 
 use super::platform::StateStore;
-use crate::cache::CacheContents;
+use crate::cache::{self, CacheContents};
 use crate::platform::ClusterProblem;
 use crate::stored_state::{LastWrite, StoredState, has_same_access};
 use crate::watched::ClustersetState;
@@ -50,6 +50,28 @@ pub(super) async fn load_unless_a_broker_answers(
     decoded.inspect_err(unusable).ok()
 }
 
+/// Loads the stored state, without its exports, for an agent whose brokers were restored. None if there is no usable one.
+///
+/// It tries until it has an answer, because the state may have restrictions that the brokers have lost.
+pub(super) async fn load_after_restore(
+    store: Option<Arc<dyn StateStore>>,
+    cluster: ClusterId,
+    trust_domain: String,
+) -> Option<CacheContents> {
+    let store = store?;
+    let members = loop {
+        match store.load_members().await {
+            Ok(members) => break members?,
+            Err(error) => tracing::error!(error, "cannot load the stored restrictions; retrying"),
+        }
+        sleep(RETRY_AFTER).await;
+    };
+
+    let unusable = |error: &_| tracing::error!(%error, "the stored restrictions cannot be used");
+    let stored = cache::decode(&cluster, &members).inspect_err(unusable).ok()?;
+    (stored.watched.trust.trust_domain == trust_domain).then_some(stored)
+}
+
 async fn load(store: &dyn StateStore) -> Option<StoredState> {
     for attempt in 1..=LOAD_ATTEMPTS {
         match store.load().await {
@@ -70,8 +92,6 @@ pub(super) struct StateWriter {
     pub(super) states: watch::Receiver<Option<Arc<ClustersetState>>>,
     pub(super) snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
     pub(super) problems: watch::Sender<Vec<ClusterProblem>>,
-    /// Gets a stored state from before a restore of the brokers. An agent that has started since has never seen it.
-    pub(super) before_restore: mpsc::Sender<ClustersetState>,
     pub(super) seams: Seams,
 }
 
@@ -158,10 +178,6 @@ impl StateWriter {
             if let (Some(state), Some(snapshot)) = (state, snapshot)
                 && due.is_some_and(|due| due <= now)
             {
-                if last.is_none() {
-                    self.pass_on_state_before(&state).await;
-                }
-
                 let written = self.write(Arc::clone(&state), snapshot.confirmed_unix_ms).await;
                 self.report(written.as_ref().err());
                 match written {
@@ -181,24 +197,6 @@ impl StateWriter {
             if changed.is_err() {
                 return;
             }
-        }
-    }
-
-    /// Call it before `current` replaces the stored state.
-    async fn pass_on_state_before(&self, current: &ClustersetState) {
-        let is_restored = current.incarnation > 1;
-        if !is_restored {
-            return;
-        }
-
-        let stored = load(self.store.as_ref()).await;
-        let Some(stored) = stored.filter(|stored| stored.version.incarnation < current.incarnation) else {
-            return;
-        };
-        match stored.decode(&self.cluster) {
-            // The channel is full only if the agent has this state already.
-            Ok(before) => drop(self.before_restore.try_send(before.watched)),
-            Err(error) => tracing::error!(%error, "cannot compare the restored state with the stored one"),
         }
     }
 

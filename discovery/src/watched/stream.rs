@@ -6,7 +6,7 @@ use tombolo_clusterset::ExportRecord;
 use tombolo_wire::convert::InvalidField;
 use tombolo_wire::v1;
 
-use super::{Changes, ClustersetState};
+use super::{Changes, ClustersetState, KeptRestrictions};
 
 /// Most changes between two Progress events: every export of the largest clusterset (250 clusters, 10,000 services) once. The
 /// agent leaves a broker that sends more.
@@ -76,6 +76,8 @@ pub struct WatchState {
     is_stored: bool,
     fresh: bool,
     confirmed_unix_ms: u64,
+    /// The state that earlier replicas have stored. It is not served, but the first full state keeps its restrictions.
+    earlier: Option<ClustersetState>,
     staging: Option<ClustersetState>,
     pending: Vec<Change>,
     rejected: u64,
@@ -106,6 +108,11 @@ impl WatchState {
         self.current = state;
         self.confirmed_unix_ms = confirmed_unix_ms;
         self.is_stored = true;
+    }
+
+    /// Compares the first full state with `earlier`, which other replicas have stored.
+    pub fn continue_after(&mut self, earlier: ClustersetState) {
+        self.earlier = Some(earlier);
     }
 
     /// Whether the state is exactly that of its revision, so that it may be cached and stored.
@@ -222,6 +229,8 @@ impl WatchState {
                 }
                 staged.incarnation = incarnation;
                 staged.revision = revision;
+                let earlier = self.earlier.take();
+                staged.kept = KeptRestrictions::after(earlier.as_ref().unwrap_or(&self.current), &staged);
                 self.current = staged;
                 self.is_stored = false;
                 self.processed_revision = revision;
@@ -252,6 +261,10 @@ impl WatchState {
                 self.processed_revision = self.processed_revision.max(progress.revision);
                 if changes.any {
                     self.current.revision = self.processed_revision;
+
+                    let mut kept = std::mem::take(&mut self.current.kept);
+                    changes.all |= kept.release(&self.current);
+                    self.current.kept = kept;
                 }
                 Ok(self.confirm(changes, &progress))
             }

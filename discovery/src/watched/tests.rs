@@ -19,6 +19,7 @@ fn member(id: &str, lease: v1::Lease) -> Entry {
         lease: lease.into(),
         labels: Default::default(),
         steering: Default::default(),
+        platform: Default::default(),
     };
     Entry::Member(v1::Member {
         view: Some(view),
@@ -308,6 +309,7 @@ fn state_round_trips_through_entries_except_drills() {
             names: Vec::new(),
             addresses: vec!["192.0.2.1:7400".into()],
             removed: vec![2, 3],
+            ..v1::Brokers::default()
         }),
     ];
     let mut events: Vec<_> = entries.into_iter().map(apply).collect();

@@ -28,7 +28,7 @@ use tombolo_wire::v1::watch_event::Event;
 
 use services::Services;
 
-const INCARNATION: u64 = 1;
+const INCARNATION: u64 = 2;
 
 fn serial() -> Serial {
     static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -292,6 +292,7 @@ impl Core {
             lease: lease.into(),
             labels: Default::default(),
             steering: Default::default(),
+            platform: Default::default(),
         };
         self.apply(
             &format!("member {id}"),

@@ -10,6 +10,7 @@ mod drills;
 mod identity;
 mod local;
 mod platform;
+mod restore;
 mod site;
 mod sync;
 

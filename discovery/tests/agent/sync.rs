@@ -92,6 +92,7 @@ async fn a_moved_broker_is_found_by_its_name() {
         addresses: vec!["127.0.0.1:1".to_owned()],
         names: vec![name.clone()],
         removed: Vec::new(),
+        ..v1::Brokers::default()
     };
     broker.core.apply("brokers", Entry::Brokers(moved));
 
@@ -155,6 +156,7 @@ async fn removed_broker_is_rejected() {
             addresses: vec![broker.address().to_string()],
             removed: vec![1],
             names: Vec::new(),
+            ..v1::Brokers::default()
         }),
     );
     eventually("the removal is stored in the cache", || {

@@ -30,6 +30,15 @@ impl StateStore for StateMaps {
         Box::pin(self.read())
     }
 
+    fn load_members(&self) -> BoxFuture<'_, Result<Option<Vec<u8>>, String>> {
+        Box::pin(async move {
+            let Some(head) = self.head().await? else {
+                return Ok(None);
+            };
+            Ok(convert(decompress, bytes_of(&head).to_vec()).await.ok())
+        })
+    }
+
     fn store(&self, state: StoredState) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(self.write(state))
     }

@@ -117,6 +117,7 @@ impl Fixture {
                 lease: Lease::Alive,
                 labels: Default::default(),
                 steering: Default::default(),
+                platform: None,
             };
             fixture.watched.members.insert(id(cluster), view);
         }

@@ -77,6 +77,7 @@ impl Membership for Services {
                 names: Vec::new(),
                 addresses: vec![address.clone()],
                 removed: Vec::new(),
+                ..v1::Brokers::default()
             }),
         );
         Ok(Response::new(v1::JoinReply {

@@ -301,6 +301,7 @@ fn entry_of(entry: &v1::Entry) -> Option<(String, String)> {
     made.or_else(|| {
         let key = match entry.entry.as_ref()? {
             v1::entry::Entry::Brokers(_) => "brokers",
+            v1::entry::Entry::Kept(_) => "kept",
             _ => "trust",
         };
         Some((key.to_owned(), untouched.get(key)?.clone()))
