@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tombolo_clusterset::ClusterId;
 use tombolo_dashboard::Page;
 use tombolo_discovery::shell::identity::IDENTITY_DIR;
+use tombolo_discovery::shell::identity::MachineTie;
 use tombolo_trust::cert;
 use tombolo_trust::shell::files::IdentityDir;
 use tombolo_wire::v1;
@@ -185,6 +186,8 @@ async fn start(
     for site in sites {
         if join(&connector, site, &members).await? {
             site.addresses().save(&site.site.data_dir)?;
+            // The folder has its own brokers, so a copy on another machine is another clusterset.
+            MachineTie::on_host(&site.site.data_dir).replace()?;
             running.push(site.clone());
         }
     }

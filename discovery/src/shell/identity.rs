@@ -1,6 +1,7 @@
 //! The identity of the cluster: the intermediate certificate on disk, and the leaf certificates that it signs.
 
 mod leaves;
+mod machine;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use tombolo_trust::{
 
 pub use self::leaves::leaf_dirs;
 use self::leaves::{Leaves, is_signed_by};
+pub use self::machine::{MACHINE_ID_FILE, MachineTie};
 use crate::watched::Trust;
 
 /// Directory of the identity in a cluster's data directory.
@@ -74,6 +76,10 @@ pub enum Error {
         "the certificate of {cluster} is not valid now: it expired while the agent was stopped, or the clock is wrong. Join the cluster again: `tombolo token create --cluster {cluster}`, then `tombolo join --replace`; for a Kubernetes cluster, run `tombolo evict` and `tombolo leave --context … --evicted` first"
     )]
     Expired { cluster: ClusterId },
+    #[error("the identity of {cluster} belongs to a machine with another /etc/machine-id, so this one does not use it. In a clone, empty `data_dir`, and join under another name. To move the member here, stop Tombolo on the other machine for good, and delete {path}", path = path.display())]
+    OtherMachine { cluster: ClusterId, path: PathBuf },
+    #[error("cannot use {path}: {source}; check its owner and mode", path = path.display())]
+    MachineId { path: PathBuf, source: std::io::Error },
     #[error("the cluster's intermediate cannot sign: {0}")]
     Issue(#[from] IssueError),
     #[error(transparent)]

@@ -18,7 +18,7 @@ use tombolo_trust::{
     TokenId, TrustError, WallClock, client_config, csr_of, new_key_and_csr, pinned_client_config,
     pinned_root,
 };
-use tombolo_wire::local::ClusterSite;
+use tombolo_wire::convert::platform_value;
 use tombolo_wire::refusal::CLOCK;
 use tombolo_wire::v1;
 use tombolo_wire::v1::membership_client::MembershipClient;
@@ -31,7 +31,8 @@ use tonic::{Code, Status};
 use super::agent::{CACHE_FILE, EXPORT_IDENTITIES_FILE, VIPS_FILE};
 use super::broker_channel::{ALPN, BrokerChannel, ConnectError, MAX_MESSAGE, connect};
 use super::identity::{
-    self, ClusterIdentity, IDENTITY_DIR, IDENTITY_FILES, Membership, load_membership, save_membership,
+    self, ClusterIdentity, IDENTITY_DIR, IDENTITY_FILES, MACHINE_ID_FILE, MachineTie, Membership,
+    load_membership, save_membership,
 };
 use super::known_brokers::{Unreached, ip_addresses, known_brokers};
 use crate::config::Config;
@@ -214,6 +215,7 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
             .collect(),
         csr: csr.to_vec().into(),
         replace,
+        platform: platform_value(Some(config.section.platform.kind())),
         ..proof.request
     };
 
@@ -222,8 +224,8 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
     let mut waiting = None;
     for broker in ip_addresses(&brokers, &mut unreached).await {
         let clock = Some(WallClock::new(seams.wall()));
-        let config = pinned_client_config(proof.root.trust_domain.clone(), proof.root.key, clock, ALPN);
-        let BrokerChannel { channel, certs } = match connect(seams, config, broker).await {
+        let tls = pinned_client_config(proof.root.trust_domain.clone(), proof.root.key, clock, ALPN);
+        let BrokerChannel { channel, certs } = match connect(seams, tls, broker).await {
             Ok(connected) => connected,
             // The address of a former broker may belong to someone else now.
             Err(ConnectError::Untrusted(error)) => {
@@ -276,7 +278,7 @@ async fn join_clusterset(args: JoinArgs, seams: &Seams) -> Result<JoinResult, Jo
                 .filter(|broker| broker.ip().is_none())
                 .collect(),
         };
-        return install_identity(admission, &proof.root, &key, site, seams).await;
+        return install_identity(admission, &proof.root, &key, &config, seams).await;
     }
 
     // A broker that may still return is worth another try, so its failure decides.
@@ -302,9 +304,10 @@ async fn install_identity(
     admission: Admission,
     pinned: &PinnedRoot,
     key: &PrivateKeyDer<'_>,
-    site: &ClusterSite,
+    config: &Config,
     seams: &Seams,
 ) -> Result<JoinResult, JoinError> {
+    let site = &config.site;
     let Admission {
         reply,
         broker,
@@ -359,6 +362,10 @@ async fn install_identity(
     dir.save_roots(&roots)?;
     save_membership(&site.data_dir, &membership, seams).await?;
     dir.save(&[certificate], key)?;
+    // Only now, or an interrupted join would give a clone the earlier identity.
+    if config.section.directory().is_some() {
+        MachineTie::on_host(&site.data_dir).replace()?;
+    }
     delete_files(dir.path(), &[PENDING_KEY_FILE], seams).await?;
     Ok(JoinResult {
         cluster: membership.cluster,
@@ -421,7 +428,9 @@ async fn leave_clusterset(config: &Config, seams: &Seams) -> Result<(), JoinErro
     // Delete the certificate first: without it, the remaining files are ignored.
     let mut inside = IDENTITY_FILES;
     inside.reverse();
-    delete_files(&data_dir.join(IDENTITY_DIR), &inside, seams).await
+    let identity = data_dir.join(IDENTITY_DIR);
+    delete_files(&identity, &inside, seams).await?;
+    delete_files(&identity, &[MACHINE_ID_FILE], seams).await
 }
 
 /// Makes `call` at one broker after the other, until one accepts or refuses it. They are the brokers that the agent would try.
@@ -431,6 +440,7 @@ async fn call_as_member<F: Future<Output = Result<(), Status>>>(
     call: impl Fn(Channel) -> F,
 ) -> Result<(), JoinError> {
     let site = &config.site;
+    MachineTie::on_host(&site.data_dir).check(&site.cluster)?;
     let identity = ClusterIdentity::load(&site.data_dir, &site.cluster, seams.clone())?;
     let membership = load_membership(&site.data_dir, seams).await?;
     let brokers = known_brokers(&membership, &config.section.configured_brokers());

@@ -212,3 +212,27 @@ async fn root_rotation_waits_for_certificates_of_the_old_root() {
     .await;
     site.stop().await;
 }
+
+#[tokio::test]
+async fn a_clone_of_a_machine_neither_starts_nor_leaves() {
+    let broker = FakeBroker::start();
+    let site = Site::joined("west", &broker).await;
+    let tie = site.config.site.data_dir.join("identity/machine-id");
+
+    let own_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    if own_id.trim().len() != 32 {
+        assert!(!tie.exists(), "a machine without an id ties nothing");
+        return;
+    }
+    assert_eq!(std::fs::read_to_string(&tie).unwrap().trim(), own_id.trim());
+    std::fs::write(&tie, "0123456789abcdef0123456789abcdef").unwrap();
+
+    let shutdown = Shutdown::new(Duration::ZERO);
+    let agent = tombolo_discovery::run(site.config.clone(), site.source(), Seams::host(), shutdown);
+    let started = timeout(WAIT, agent).await.expect("the agent ends");
+    let left = tombolo_discovery::leave(&site.config, &Seams::host()).await;
+
+    for refusal in [started.unwrap_err().to_string(), left.unwrap_err().to_string()] {
+        assert!(refusal.contains("another /etc/machine-id"), "{refusal}");
+    }
+}

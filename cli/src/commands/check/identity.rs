@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use tombolo_discovery::shell::identity::{IDENTITY_DIR, leaf_dirs};
+use tombolo_discovery::shell::identity::{IDENTITY_DIR, MachineTie, leaf_dirs};
 use tombolo_trust::shell::files::{FileError, IdentityDir};
 use tombolo_trust::{CertificateDer, Subject, TrustState, Usage, cert, verify_chain};
 
@@ -38,6 +38,10 @@ pub(super) fn check(site: &Site, findings: &mut Findings) {
             );
         }
     };
+    if let Err(error) = MachineTie::on_host(&site.site.data_dir).check(&site.site.cluster) {
+        return findings.problem(cluster, error.to_string(), "");
+    }
+
     let Some(intermediate) = chain.first() else { return };
     check_intermediate(site, intermediate, findings);
     for dir in leaf_dirs(&site.site.data_dir) {
