@@ -2,12 +2,14 @@
 //! set, access rules. [`rate`] has the rate limits.
 
 mod authorizer;
+pub(crate) mod forgeries;
 pub(crate) mod rate;
 mod removals;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tombolo_observability::call::Cause;
 use tombolo_traffic::access::{Denial, Rules};
 use tombolo_traffic::token::{Invalid, Tokens};
@@ -15,6 +17,7 @@ use tombolo_traffic::{Kind, ObjectName};
 use tombolo_traffic_api::Policies;
 
 use self::authorizer::{Authorizers, Refusal};
+use self::forgeries::Written;
 use self::removals::Removals;
 use crate::access::{Call, Rejection};
 use crate::codec::Version;
@@ -37,6 +40,8 @@ pub(crate) struct Checks<'a> {
     pub(crate) tokens: &'a Tokens,
     /// For a route of the edge, those of its Gateway. The request has passed them.
     pub(crate) passed_tokens: Option<PassedTokens<'a>>,
+    /// For a route of the edge, the headers that the authorizers of its Gateway have written.
+    pub(crate) written: &'a [(String, Bytes)],
 }
 
 /// The tokens of a Gateway.
@@ -54,6 +59,7 @@ pub(crate) struct AdmittedRequest {
     pub(crate) rule: Box<str>,
     /// The valid token that it no longer has.
     pub(crate) removed_token: Option<String>,
+    pub(crate) written: Written,
 }
 
 /// An error is the answer, unless an authorizer replaces the token.
@@ -124,7 +130,7 @@ impl Checks<'_> {
         response: &mut Vec<HeaderChange>,
     ) -> Result<AdmittedRequest, Box<DeniedRequest>> {
         let mut removals = Removals::default();
-        let asking = self
+        let (asking, written) = self
             .authenticate(call, head, version, response, &mut removals)
             .await?;
         removals.apply(head);
@@ -133,12 +139,13 @@ impl Checks<'_> {
         Ok(AdmittedRequest {
             rule: rule.map_err(|rejection| DeniedRequest::new(head, rejection))?,
             removed_token: removals.token,
+            written,
         })
     }
 
     /// Checks the tokens, asks the authorizers, and checks the tokens that these have set. Each authorizer
     /// gets the request as the earlier ones have changed it. That can make further ones due, but none is
-    /// asked twice. Returns the last rule that named one.
+    /// asked twice. Returns the last rule that named one, and the headers that they have written.
     ///
     /// As in Istio, the authorizer of a `CUSTOM` policy is asked before a token is refused, so that it can
     /// renew that token.
@@ -149,8 +156,11 @@ impl Checks<'_> {
         version: Version,
         response: &mut Vec<HeaderChange>,
         removals: &mut Removals,
-    ) -> Result<Box<str>, Box<DeniedRequest>> {
+    ) -> Result<(Box<str>, Written), Box<DeniedRequest>> {
         let mut tokens = self.check_tokens(call, head, removals);
+        self.remove_forgeries(call, head);
+
+        let mut written = Written::new();
         let mut known: Vec<&ObjectName> = Vec::new();
         let mut waiting = Vec::new();
         let mut asking = Box::default();
@@ -179,6 +189,7 @@ impl Checks<'_> {
                 removals.make_room_for(&changes, head);
                 let before = self.found_tokens(head);
                 changes.apply(head);
+                written.extend(changes.written());
                 response.extend(changes.response);
 
                 if is_invalid || !self.found_tokens(head).is_subset(&before) {
@@ -187,7 +198,7 @@ impl Checks<'_> {
             }
         }
 
-        tokens.map(|()| asking)
+        tokens.map(|()| (asking, written))
     }
 
     /// Gives `call` the claims of the token. Without any issuer, it keeps those that it has.

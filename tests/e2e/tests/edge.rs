@@ -4,6 +4,7 @@ mod affinity;
 mod browser;
 mod changes;
 mod clients;
+mod forged;
 mod health;
 mod identities;
 mod logins;

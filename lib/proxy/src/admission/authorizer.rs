@@ -14,8 +14,8 @@ use tombolo_traffic::server::Server;
 use tombolo_traffic_api::Policies;
 use tombolo_wire::authorizer::CheckResponse;
 
-pub(super) use self::decision::Changes;
 use self::decision::Decision;
+pub(super) use self::decision::{Changes, is_framing, is_spelling_of};
 use crate::access::{Call, Rejection};
 use crate::codec::Version;
 use crate::codec::message::RequestHead;

@@ -1,4 +1,4 @@
-//! Probes and hooks with the scheme HTTPS, on connections that the policies refuse.
+//! Probes and hooks with the scheme HTTPS, on connections that the policies or rate limits refuse.
 //!
 //! The kubelet checks no certificate. So the sidecar ends its TLS, reads the request, and sends it to the
 //! application in TLS of its own. The caller gets only the status.
@@ -71,6 +71,9 @@ async fn read_probe(inbound: &Inbound, stream: Stream) -> Option<ProbeRequest> {
 
     probe::kind(&head, Version::Http1, Scheme::Https, &inbound.application.probes)?;
     probe::remove_overrides(&mut head);
+    if let Some(policy) = inbound.policy() {
+        policy.remove_forgeries(&mut head);
+    }
     connection.keeps_alive = false;
 
     Some(ProbeRequest {

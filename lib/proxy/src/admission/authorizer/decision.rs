@@ -1,8 +1,9 @@
 //! What an authorizer has decided, in any protocol.
 
+use bytes::Bytes;
 use tombolo_traffic::Request;
 
-use crate::codec::message::{RequestHead, folded};
+use crate::codec::message::RequestHead;
 use crate::http::HeaderChange;
 use crate::http::answer::LocalResponse;
 
@@ -44,15 +45,20 @@ impl Changes {
             .any(|own| own.eq_ignore_ascii_case(name))
     }
 
+    /// The headers that the authorizer writes into the request.
+    pub(crate) fn written(&self) -> impl Iterator<Item = (String, Bytes)> {
+        self.request
+            .iter()
+            .map(|change| (change.name.clone(), change.value.clone()))
+    }
+
     pub(crate) fn has_parameter(&self, name: &str) -> bool {
         self.parameters.iter().any(|(own, _)| own == name)
     }
 
     pub(crate) fn apply(&self, head: &mut RequestHead) {
-        // CGI and its relatives read `_` as `-`.
         for removed in &self.removed {
-            head.headers
-                .retain(|name| !folded(name).eq(folded(removed.as_bytes())));
+            head.headers.retain(|name| !is_spelling_of(name, removed));
         }
         self.request
             .iter()
@@ -77,6 +83,12 @@ impl Changes {
     }
 }
 
-pub(super) fn is_framing(name: &str) -> bool {
+/// Whether a server may read `name` as `header`. CGI reads `_` as `-`, PHP also `.`, and lighttpd every other sign.
+pub(crate) fn is_spelling_of(name: &[u8], header: &str) -> bool {
+    let folded = |byte: &u8| byte.is_ascii_alphanumeric().then(|| byte.to_ascii_lowercase());
+    name.len() == header.len() && name.iter().map(folded).eq(header.as_bytes().iter().map(folded))
+}
+
+pub(crate) fn is_framing(name: &str) -> bool {
     name.starts_with(':') || FRAMING.iter().any(|own| own.eq_ignore_ascii_case(name))
 }

@@ -21,31 +21,22 @@ use crate::schema;
 /// Fields whose problems leave no doubt about the workloads that an object means.
 const NOT_OF_SCOPE: [&str; 4] = ["spec.action", "spec.provider", "spec.rules", "spec.mtls"];
 
+/// Clients send their own credentials in these headers, so no authorizer reserves them.
+const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
+
 /// The access rules of `object`, which is one of `all`. None if it has none.
-pub(crate) fn policy(object: &Object, all: &[&Object]) -> Option<Policy> {
+pub fn policy(object: &Object, all: &[&Object]) -> Option<Policy> {
     let mut policy = rules(object)?;
     if policy.action == Action::Ask {
         policy.authorizer = authorizer(object, all);
+        policy.reserved_headers = defining(object, all).map(reserved_headers).unwrap_or_default();
     }
     Some(policy)
 }
 
-/// The authorizer that `object` asks. An AuthorizationPolicy names an AccessPolicy of its own namespace, or of the whole mesh.
+/// The authorizer that `object` asks.
 pub fn authorizer(object: &Object, all: &[&Object]) -> Option<Authorizer> {
-    let defining = match object.name.kind {
-        Kind::AuthorizationPolicy => {
-            let name = object.spec.pointer("/provider/name")?.as_str()?;
-            let named = |namespace: &str| {
-                all.iter().copied().find(|other| {
-                    let own = &other.name;
-                    (own.kind, own.namespace.as_str(), &*own.name) == (Kind::AccessPolicy, namespace, name)
-                        && other.spec.get("authorizer").is_some()
-                })
-            };
-            named(object.name.namespace.as_str()).or_else(|| named(ROOT_NAMESPACE))?
-        }
-        _ => object,
-    };
+    let defining = defining(object, all)?;
     let mut findings = Findings::default();
     let found = access_policy::authorizer(defining, &mut findings);
     let problems = problems(defining, &findings);
@@ -54,6 +45,33 @@ pub fn authorizer(object: &Object, all: &[&Object]) -> Option<Authorizer> {
             .iter()
             .any(|problem| problem.starts_with("spec.authorizer"))
     })
+}
+
+/// The object that defines the authorizer of `object`. An AuthorizationPolicy names an AccessPolicy of its own namespace, or of the whole mesh.
+fn defining<'o>(object: &'o Object, all: &[&'o Object]) -> Option<&'o Object> {
+    if object.name.kind != Kind::AuthorizationPolicy {
+        return Some(object);
+    }
+
+    let name = object.spec.pointer("/provider/name")?.as_str()?;
+    let named = |namespace: &str| {
+        all.iter().copied().find(|other| {
+            let own = &other.name;
+            (own.kind, own.namespace.as_str(), &*own.name) == (Kind::AccessPolicy, namespace, name)
+                && other.spec.get("authorizer").is_some()
+        })
+    };
+    named(object.name.namespace.as_str()).or_else(|| named(ROOT_NAMESPACE))
+}
+
+/// The `backendHeaders` that clients must not send. They count even if the authorizer has a problem.
+fn reserved_headers(defining: &Object) -> Vec<String> {
+    let http = lenient::field(&defining.spec["authorizer"], "http");
+    let names = lenient::texts(lenient::field(http, "backendHeaders")).map(str::to_ascii_lowercase);
+
+    names
+        .filter(|name| !CREDENTIALS.contains(&name.as_str()))
+        .collect()
 }
 
 fn rules(object: &Object) -> Option<Policy> {
@@ -93,6 +111,7 @@ fn rules(object: &Object) -> Option<Policy> {
                 action: Action::Deny,
                 rules: vec![Rule::unreadable()],
                 authorizer: None,
+                reserved_headers: Vec::new(),
                 is_trial: is_trial(object),
             })
         }

@@ -193,6 +193,7 @@ pub(crate) fn access(object: &Object, findings: &mut Findings) -> Option<Policy>
         covers: covered(&spec, object, findings),
         action,
         authorizer: None,
+        reserved_headers: Vec::new(),
         is_trial: is_trial(object),
     })
 }

@@ -119,6 +119,7 @@ pub(crate) fn access(object: &Object, findings: &mut Findings) -> Option<Policy>
         covers: spec.selection.covers(namespace, findings),
         action,
         authorizer: None,
+        reserved_headers: Vec::new(),
         is_trial: is_trial(object),
     })
 }

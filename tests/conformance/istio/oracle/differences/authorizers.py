@@ -62,12 +62,23 @@ def has_token(ask: Ask, question: Question, request: Request) -> bool:
     return ask(replace(question, objects=issuers), invalid).refuses_token
 
 
+def is_beside_http_authorizer(ask: Ask, answer: Answer) -> bool:
+    """Whether an authorizer over HTTP would be asked if its rules matched."""
+    objects = [
+        {**one, "spec": {**one["spec"], "rules": [{}]}} if "provider" in one["spec"] else one
+        for one in answer.question.objects
+        if one["spec"].get("provider", {}).get("name") != "missing"
+    ]
+    return has_asked_over_http(ask(replace(answer.question, objects=objects), answer.request))
+
+
 def never_those_of_client(ask: Ask, answer: Answer) -> Answer:
     """A valid token of the client still gives its claims. Another one is gone before it can be refused or match."""
-    if not has_asked_over_http(answer):
-        return answer
-
     request = with_headers(answer.request, {"x-user": None})
+    if not has_asked_over_http(answer):
+        is_removed = "x-user" in answer.request.get("headers", {}) and is_beside_http_authorizer(ask, answer)
+        return ask(answer.question, request) if is_removed else answer
+
     changed = ask(answer.question, request)
     if has_logged_in(answer):
         return changed
