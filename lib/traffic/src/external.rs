@@ -92,6 +92,7 @@ impl Externals {
                     // An entry of another namespace still counts for other callers.
                     if winner.service.namespace == port.service.namespace {
                         all.conflicts.push(Conflict {
+                            keeps_rate_limits: false,
                             loser: port.object.clone(),
                             winner: winner.object.clone(),
                             service: port.service.clone(),

@@ -159,14 +159,21 @@ pub struct Conflict {
     pub winner: ObjectName,
     /// The service.
     pub service: ServiceKey,
+    /// Whether the loser has rate limits. They apply nevertheless.
+    pub keeps_rate_limits: bool,
 }
 
 impl Conflict {
     /// The conflict as the rest of a sentence about the loser.
     #[must_use]
     pub fn sentence(&self) -> String {
+        let effect = match self.keeps_rate_limits {
+            true => "adds only its rate limits to",
+            false => "has no effect on",
+        };
+
         format!(
-            "has no effect on calls to {}, because {} counts instead",
+            "{effect} calls to {}, because {} counts instead",
             self.service, self.winner
         )
     }

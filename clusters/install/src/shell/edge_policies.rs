@@ -45,12 +45,11 @@ pub async fn review(
                 text,
                 advice: advice.to_owned(),
             };
-            mistakes.extend(
-                policy
-                    .problem
-                    .clone()
-                    .map(|problem| mistake(problem, "correct it; until then, it denies")),
-            );
+            let advice = match kind {
+                Kind::TrafficPolicy => "correct it",
+                _ => "correct it; until then, it denies",
+            };
+            mistakes.extend(policy.problem.clone().map(|problem| mistake(problem, advice)));
             let targets = policy.object.spec["targetRefs"].as_array().into_iter().flatten();
             for target in targets.filter(|target| !is_served(&policy.object.name, target, gateways)) {
                 let missing = missing(cluster, &policy.object.name, target).await?;

@@ -11,6 +11,9 @@ use crate::annotations::{self, KEYS_PREFIX};
 use crate::object::{OBJECT_BYTES_MAX, Object};
 use crate::{kinds, stored};
 
+/// Marks a TrafficPolicy that is reduced to its rate limits. The last release would give it precedence over valid objects.
+const REDUCED_SUFFIX: &str = "+0.8";
+
 impl Object {
     /// The object as an entry of a snapshot.
     #[must_use]
@@ -34,8 +37,14 @@ impl Object {
         let mut annotations = annotations::with_fields(self);
         stored::remove_lookalikes(&mut annotations);
 
+        let suffix = if self.is_reduced_to_rate_limits() {
+            REDUCED_SUFFIX
+        } else {
+            ""
+        };
+
         let document = json!({
-            "apiVersion": format!("{}/{}", kind.group(), kind.versions()[0]),
+            "apiVersion": format!("{}/{}{suffix}", kind.group(), kind.versions()[0]),
             "kind": kind.as_str(),
             "metadata": {
                 "name": &*self.name.name,
@@ -51,7 +60,8 @@ impl Object {
     #[must_use]
     pub fn decode(document: &str, created_ms: u64) -> Option<Self> {
         let document: Value = stored::restore(serde_json::from_str(document).ok()?)?;
-        let kind = kinds::recognize(document["apiVersion"].as_str()?, document["kind"].as_str()?).ok()??;
+        let version = document["apiVersion"].as_str()?.trim_end_matches(REDUCED_SUFFIX);
+        let kind = kinds::recognize(version, document["kind"].as_str()?).ok()??;
         let (object, _) = Self::read(kind, document).ok()?;
 
         Some(Self { created_ms, ..object })

@@ -10,7 +10,7 @@ use crate::{annotations, kinds};
 
 impl Object {
     /// What sidecars get of an object with problems: an access policy with a note of them, or a [substitute](Self::is_substitute). They allow
-    /// nothing because of the parts that have problems. None if the object restricts nothing.
+    /// nothing because of the parts that have problems. A TrafficPolicy keeps its valid rate limits. None if the object restricts nothing.
     #[must_use]
     pub fn with_problems(&self, findings: &[Finding]) -> Option<Self> {
         let mut object = match counts_with_problems(self.name.kind) {
@@ -51,6 +51,7 @@ impl Object {
             Kind::ServiceEntry => {
                 "it does not apply, and requests to its hosts are refused if a DestinationRule asks for TLS or a VirtualService sends them elsewhere"
             }
+            Kind::TrafficPolicy => "only its valid rate limits apply",
             Kind::PeerAuthentication => "the pods that it may mean refuse calls without mTLS",
             _ => "the calls that it concerns are denied",
         }

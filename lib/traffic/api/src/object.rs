@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 use tombolo_clusterset::ServiceKey;
-use tombolo_traffic::ObjectName;
 use tombolo_traffic::egress::GatewayName;
+use tombolo_traffic::{Kind, ObjectName};
 
 /// Largest object in JSON, bytes. The API server accepts 1.5 MiB; a route with the most rules that Gateway API allows takes less than
 /// this.
@@ -63,6 +63,12 @@ impl Object {
     #[must_use]
     pub fn is_substitute(&self) -> bool {
         self.name.kind.has_substitute() && self.problems.is_some()
+    }
+
+    /// Whether the object takes the place of a TrafficPolicy with a problem. It then has only the valid rate limits.
+    #[must_use]
+    pub fn is_reduced_to_rate_limits(&self) -> bool {
+        self.name.kind == Kind::TrafficPolicy && self.problems.is_some()
     }
 
     /// The labels by which the object selects endpoints: those of subsets, and of the selector of a PeerAuthentication.

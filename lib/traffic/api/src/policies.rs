@@ -167,7 +167,8 @@ impl Policies {
             _ => None,
         };
         let modes = kinds::modes(object, &mut findings);
-        if findings.has_problems() {
+        // The substitute of a TrafficPolicy has only valid limits, but may still have a problem in one of its targets.
+        if findings.has_problems() && !object.is_reduced_to_rate_limits() {
             return;
         }
         insert(&mut self.modes, origin, modes);
@@ -175,10 +176,10 @@ impl Policies {
             self.routes.insert(origin.clone(), routes);
         }
         if let Some(settings) = settings {
-            if object.is_for_edge() {
-                return insert(&mut self.edge_limits, origin, edge::limits(object, &settings));
+            insert(&mut self.edge_limits, origin, edge::limits(object, &settings));
+            if !object.is_for_edge() {
+                self.settings.insert(origin.clone(), settings);
             }
-            self.settings.insert(origin.clone(), settings);
         }
     }
 
@@ -385,6 +386,7 @@ fn conflicts(service: &ServiceKey, winner: &Origin, losers: &[&Origin]) -> Vec<C
         loser: loser.name.clone(),
         winner: winner.name.clone(),
         service: service.clone(),
+        keeps_rate_limits: false,
     });
     losers.collect()
 }

@@ -20,7 +20,7 @@ pub struct Settings {
     pub exports: BTreeSet<String>,
     /// Whether a DestinationRule selects pods. A substitute does so even if it has lost all labels.
     pub(crate) has_selector: bool,
-    /// Whether it takes the place of a DestinationRule with a problem.
+    /// Whether it takes the place of an object with a problem.
     pub is_substitute: bool,
     pub policy: ServicePolicy,
     /// Settings that replace `policy` for one port.
@@ -108,13 +108,19 @@ impl Settings {
             && self.hosts.iter().any(|host| host.covers(service).is_some())
     }
 
-    /// Whether the object sets more than subsets.
-    pub(crate) fn has_policy(&self) -> bool {
+    /// Whether the object sets more than subsets and rate limits.
+    pub(crate) fn has_exclusive_settings(&self) -> bool {
         let nothing = ServicePolicy {
             objects: self.policy.objects.clone(),
+            rate_limits: self.policy.rate_limits.clone(),
             ..ServicePolicy::default()
         };
         self.policy != nothing || !self.ports.is_empty()
+    }
+
+    /// Whether the object sets more than subsets.
+    pub(crate) fn has_policy(&self) -> bool {
+        self.has_exclusive_settings() || !self.policy.rate_limits.is_empty()
     }
 }
 

@@ -81,10 +81,10 @@ pub fn review<'a>(objects: impl IntoIterator<Item = &'a Object> + Clone) -> Vec<
         findings.push((conflict.loser, finding));
     }
     let conflicts = conflicts.into_iter().map(|conflict| {
-        let finding = Finding {
-            defect: Defect::Overruled,
-            ..warning(conflict.sentence())
-        };
+        let mut finding = warning(conflict.sentence());
+        if !conflict.keeps_rate_limits {
+            finding.defect = Defect::Overruled;
+        }
         (conflict.loser, finding)
     });
     findings.extend(conflicts);

@@ -17,6 +17,12 @@ impl Object {
         let targets = references(self);
         !targets.is_empty() && targets.iter().all(is_of_edge)
     }
+
+    /// Whether it can decide about a call to the edge. Policies for pods can, because they may define an authorizer or cover a Gateway.
+    #[must_use]
+    pub fn may_concern_edge(&self) -> bool {
+        self.name.kind.restricts_access() || references(self).iter().any(is_of_edge)
+    }
 }
 
 /// The Gateways and routes that `object` names.
@@ -62,7 +68,7 @@ fn references(object: &Object) -> &[Value] {
     list.map_or(&[], Vec::as_slice)
 }
 
-fn is_of_edge(reference: &Value) -> bool {
+pub(super) fn is_of_edge(reference: &Value) -> bool {
     reference["kind"] == "Gateway" || route_kind(reference).is_some()
 }
 

@@ -3,7 +3,10 @@
 //! Without such an object, calls could lose their TLS or avoid their gateway. Its substitute is a valid object of the same kind with only the
 //! readable part of the target. It refuses the calls that the object restricts. Where the target cannot be read, it covers what a valid object
 //! could have covered.
+//!
+//! The substitute of a TrafficPolicy has only the rate limits that are valid.
 
+mod traffic_policy;
 mod virtual_service;
 
 use std::net::IpAddr;
@@ -49,6 +52,7 @@ pub(crate) fn spec(object: &Object, findings: &[Finding]) -> Option<Value> {
         Kind::VirtualService => invalid.virtual_service(),
         Kind::ServiceEntry => invalid.service_entry(),
         Kind::PeerAuthentication => invalid.peer_authentication(),
+        Kind::TrafficPolicy => invalid.traffic_policy(),
         _ => None,
     }
 }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Deserialize;
+use serde_json::Value;
 use tombolo_clusterset::{ClusterId, Namespace, ServiceKey, ServiceName};
 use tombolo_traffic::callers::Callers;
 use tombolo_traffic::hosts::Host;
@@ -17,7 +19,7 @@ use super::{access_policy, edge_target, spec};
 use crate::duration::gateway_api as duration;
 use crate::finding::Findings;
 use crate::object::Object;
-use crate::schema::{Field, Shape, applied, declare_fields, instead};
+use crate::schema::{self, Field, Shape, applied, declare_fields, instead};
 use crate::settings::{Settings, SubsetRule};
 
 const ALGORITHMS: &[&str] = &[
@@ -39,7 +41,7 @@ const GRPC_CODES: [(&str, u16); 5] = [
     ("Unavailable", 14),
 ];
 
-const TARGET_KINDS: &[&str] = &[
+pub(super) const TARGET_KINDS: &[&str] = &[
     "Service",
     "ServiceImport",
     "Gateway",
@@ -233,7 +235,7 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
         hosts,
         callers: Callers::default(),
         has_selector: false,
-        is_substitute: false,
+        is_substitute: object.is_reduced_to_rate_limits(),
         exports: BTreeSet::new(),
         policy,
         ports: BTreeMap::new(),
@@ -242,7 +244,10 @@ pub(crate) fn settings(object: &Object, findings: &mut Findings) -> Option<Setti
 }
 
 fn targets(object: &Object, refs: &[TargetRef], findings: &mut Findings) -> Vec<Host> {
-    let refs = refs.iter().enumerate().filter(|_| !object.is_for_edge());
+    let refs = refs
+        .iter()
+        .enumerate()
+        .filter(|(at, _)| !edge_target::is_of_edge(&object.spec["targetRefs"][at]));
     refs.filter_map(|(at, target)| match ServiceName::parse(&target.name) {
         Ok(name) => {
             let namespace: Namespace = object.name.namespace.clone();
@@ -428,6 +433,15 @@ impl EjectionSpec {
         }
         ejection
     }
+}
+
+/// Whether `written` is an entry of `rateLimits` without a problem.
+pub(super) fn is_valid_rate_limit(written: &Value) -> bool {
+    let mut findings = Findings::default();
+    schema::check(written, RateSpec::FIELDS, "", &mut findings);
+    let read = RateSpec::deserialize(written).map(|spec| rate_limits(vec![spec], &mut findings));
+
+    read.is_ok_and(|limits| !limits.is_empty()) && !findings.has_problems()
 }
 
 fn rate_limits(specs: Vec<RateSpec>, findings: &mut Findings) -> Vec<RateLimit> {

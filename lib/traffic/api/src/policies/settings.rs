@@ -40,8 +40,31 @@ impl Policies {
         let (own, istio): (Vec<_>, Vec<_>) = self
             .candidates(service)
             .partition(|(_, origin, _)| origin.name.kind == Kind::TrafficPolicy);
-        let istio = self.destination_rules(service, &istio);
-        let all = [own.as_slice(), &istio.counting].concat();
+        let mut settings = self.exclusive_settings(service, port, &own, &istio);
+
+        // Each policy protects the service, whichever one has precedence.
+        let policy = Arc::make_mut(&mut settings.policy);
+        for (_, origin, further) in &own {
+            if !further.policy.rate_limits.is_empty() && !policy.objects.contains(&origin.name) {
+                policy.rate_limits.extend_from_slice(&further.policy.rate_limits);
+                policy.objects.push(origin.name.clone());
+            }
+        }
+
+        settings
+    }
+
+    /// The settings of the object that has precedence, among TrafficPolicies and DestinationRules. All add their subsets.
+    fn exclusive_settings<'p>(
+        &'p self,
+        service: &ServiceKey,
+        port: u16,
+        own: &[Candidate<'p>],
+        istio: &[Candidate<'p>],
+    ) -> ServiceSettings {
+        let istio = self.destination_rules(service, istio);
+        let valid = own.iter().filter(|(.., settings)| !settings.is_substitute);
+        let all: Vec<Candidate<'_>> = valid.chain(&istio.counting).copied().collect();
         // An object that only defines subsets adds to the others.
         let mut setting = all.iter().filter(|(.., settings)| settings.has_policy());
         let Some((_, winner, first)) = setting.next().or(all.first()) else {
@@ -74,8 +97,14 @@ impl Policies {
                 .entry(Arc::clone(&rule.name))
                 .or_insert_with(|| rule.settings(&policy, port));
         }
-        let losers: Vec<&Origin> = setting.map(|(_, origin, _)| *origin).collect();
-        let mut found = conflicts(service, winner, &losers);
+        let losers = setting.filter(|(.., settings)| settings.has_exclusive_settings());
+        let losers = losers.map(|(_, loser, settings)| Conflict {
+            loser: loser.name.clone(),
+            winner: winner.name.clone(),
+            service: service.clone(),
+            keeps_rate_limits: !settings.policy.rate_limits.is_empty(),
+        });
+        let mut found: Vec<Conflict> = losers.collect();
         if let Some((_, counting, _)) = istio.counting.first() {
             found.extend(conflicts(service, counting, &istio.overruled));
         }

@@ -13,6 +13,7 @@ mod findings;
 mod gateway_api;
 mod mistakes;
 mod mtls;
+mod rate_limits;
 mod server;
 mod settings;
 mod stored;
