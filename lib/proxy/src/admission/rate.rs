@@ -6,12 +6,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tombolo_traffic::Request;
 use tombolo_traffic::model::{RateKey, RateLimit};
 
 use crate::codec::message::RequestHead;
 use crate::http::answer::{self, LocalResponse};
+
+/// Why a call is refused.
+pub(crate) const REACHED: &str = "the rate limit of the service is reached";
 
 /// Maximum number of different keys of one limit. At more, requests of new keys share one limit, so that
 /// random headers cannot fill the memory.
@@ -49,6 +52,16 @@ struct Keys {
     by_time: BTreeSet<(Instant, u64)>,
 }
 
+/// What a request would use of one limit. The limit stays locked meanwhile.
+struct Share<'l> {
+    keys: MutexGuard<'l, Keys>,
+    key: u64,
+    /// With the request, the key has used its share until then.
+    until: Instant,
+    /// Zero if the limit allows the request now.
+    wait: Duration,
+}
+
 /// Counts a request against each of `limiters`. An error is the answer to it.
 pub(crate) fn count<'l>(
     limiters: impl IntoIterator<Item = &'l Arc<Limiter>>,
@@ -56,18 +69,43 @@ pub(crate) fn count<'l>(
     sender: Sender<'_>,
     now: Instant,
 ) -> Result<(), Box<LocalResponse>> {
-    let counted = limiters
-        .into_iter()
-        .try_for_each(|limiter| limiter.admit(head, sender, now));
-    counted.map_err(|wait| {
-        let mut answer = answer::error(head, 429, "the rate limit of the service is reached");
+    admit(limiters, Some(head), sender, now).map_err(|wait| {
+        let mut answer = answer::error(head, 429, REACHED);
         let seconds = wait.as_secs_f64().ceil();
         answer.head.headers.set("retry-after", format!("{seconds}"));
         answer.into()
     })
 }
 
+/// Counts a request against all `limiters`, or against none. An error tells when all allow the next one.
+/// Without a `request`, it counts a connection, which has neither path nor headers.
+///
+/// It locks all limiters at once. So they must be in the order of [`continued`].
+pub(crate) fn admit<'l>(
+    limiters: impl IntoIterator<Item = &'l Arc<Limiter>>,
+    request: Option<&RequestHead>,
+    sender: Sender<'_>,
+    now: Instant,
+) -> Result<(), Duration> {
+    let mut shares: Vec<Share<'_>> = limiters
+        .into_iter()
+        .filter_map(|limiter| limiter.share(request, sender, now))
+        .collect();
+
+    let wait = shares.iter().map(|share| share.wait).max().unwrap_or_default();
+    if !wait.is_zero() {
+        return Err(wait);
+    }
+
+    for share in &mut shares {
+        share.keys.set(share.key, share.until);
+    }
+    Ok(())
+}
+
 /// The limiters `new`, each once. Those that are also among `old` go on counting.
+///
+/// They are sorted by address. So requests lock them in one order, also while a policy changes.
 pub(crate) fn continued(new: impl IntoIterator<Item = Limiter>, old: &[Arc<Limiter>]) -> Vec<Arc<Limiter>> {
     let mut all: Vec<Arc<Limiter>> = Vec::new();
     for new in new {
@@ -77,6 +115,7 @@ pub(crate) fn continued(new: impl IntoIterator<Item = Limiter>, old: &[Arc<Limit
         }
     }
 
+    all.sort_by_key(Arc::as_ptr);
     all
 }
 
@@ -107,11 +146,11 @@ impl Limiter {
         self.limit == other.limit && self.interval == other.interval
     }
 
-    /// Counts a request. An error tells when the next one is allowed.
-    fn admit(&self, request: &RequestHead, sender: Sender<'_>, now: Instant) -> Result<(), Duration> {
+    /// None if the sender is exempt.
+    fn share(&self, request: Option<&RequestHead>, sender: Sender<'_>, now: Instant) -> Option<Share<'_>> {
         let address = sender.address.to_canonical();
         if self.limit.exempt.iter().any(|range| range.contains(&address)) {
-            return Ok(());
+            return None;
         }
 
         let mut hasher = DefaultHasher::new();
@@ -119,8 +158,8 @@ impl Limiter {
             match key {
                 RateKey::Caller => sender.name.ok_or(sender.source).hash(&mut hasher),
                 RateKey::Address => sender.source.hash(&mut hasher),
-                RateKey::Path => request.path().hash(&mut hasher),
-                RateKey::Header(name) => request.header(name).hash(&mut hasher),
+                RateKey::Path => request.map(Request::path).hash(&mut hasher),
+                RateKey::Header(name) => request.and_then(|head| head.header(name)).hash(&mut hasher),
             }
         }
 
@@ -132,13 +171,15 @@ impl Limiter {
             false => hasher.finish(),
         };
         let start = keys.used.get(&key).map_or(now, |until| now.max(*until));
-        let ahead = start.saturating_duration_since(now);
-        if ahead > self.tolerance {
-            return Err(ahead - self.tolerance);
-        }
 
-        keys.set(key, start + self.interval);
-        Ok(())
+        Some(Share {
+            keys,
+            key,
+            until: start + self.interval,
+            wait: start
+                .saturating_duration_since(now)
+                .saturating_sub(self.tolerance),
+        })
     }
 }
 
@@ -194,17 +235,17 @@ mod tests {
     #[test]
     fn a_burst_is_allowed_and_then_one_request_per_interval() {
         let mut now = Instant::now();
-        let limiter = Limiter::new(limit(Vec::new()), 2);
+        let limiter = Arc::new(Limiter::new(limit(Vec::new()), 2));
         let admitted = |now| {
             (0..20)
-                .filter(|_| limiter.admit(&request("a"), SENDER, now).is_ok())
+                .filter(|_| admit([&limiter], Some(&request("a")), SENDER, now).is_ok())
                 .count()
         };
         assert_eq!(admitted(now), 2, "half of the burst");
         now += Duration::from_millis(200);
         assert_eq!(admitted(now), 1, "half of the rate");
         assert_eq!(
-            limiter.admit(&request("a"), SENDER, now),
+            admit([&limiter], Some(&request("a")), SENDER, now),
             Err(Duration::from_millis(200))
         );
         now += Duration::from_secs(10);
@@ -214,26 +255,37 @@ mod tests {
     #[test]
     fn keys_have_their_own_limits_until_there_are_too_many() {
         let now = Instant::now();
-        let limiter = Limiter::new(limit(vec![RateKey::Header("x-user".into())]), 4);
-        assert!(limiter.admit(&request("a"), SENDER, now).is_ok());
-        assert!(limiter.admit(&request("a"), SENDER, now).is_err());
+        let limiter = Arc::new(Limiter::new(limit(vec![RateKey::Header("x-user".into())]), 4));
+        assert!(admit([&limiter], Some(&request("a")), SENDER, now).is_ok());
+        assert!(admit([&limiter], Some(&request("a")), SENDER, now).is_err());
         for user in 0..KEYS_MAX {
-            let _ = limiter.admit(&request(&user.to_string()), SENDER, now);
+            let _ = admit([&limiter], Some(&request(&user.to_string())), SENDER, now);
         }
         assert!(limiter.keys.lock().used.len() <= KEYS_MAX + 1);
-        assert!(limiter.admit(&request("new"), SENDER, now).is_err());
+        assert!(admit([&limiter], Some(&request("new")), SENDER, now).is_err());
 
         let later = now + Duration::from_secs(1);
-        assert!(limiter.admit(&request("new"), SENDER, later).is_ok());
+        assert!(admit([&limiter], Some(&request("new")), SENDER, later).is_ok());
         assert_eq!(
             limiter.keys.lock().used.len(),
             KEYS_MAX,
             "one request removes few keys"
         );
         for _ in 0..KEYS_MAX / REMOVED_MAX {
-            assert!(limiter.admit(&request("new"), SENDER, later).is_err());
+            assert!(admit([&limiter], Some(&request("new")), SENDER, later).is_err());
         }
         let keys = limiter.keys.lock();
         assert_eq!((keys.used.len(), keys.by_time.len()), (1, 1));
+    }
+
+    #[test]
+    fn a_refused_request_uses_up_no_other_limit() {
+        let now = Instant::now();
+        let of_all = Arc::new(Limiter::new(limit(Vec::new()), 1));
+        let of_user = Arc::new(Limiter::new(limit(vec![RateKey::Header("x-user".into())]), 4));
+        let passes = |user| admit([&of_all, &of_user], Some(&request(user)), SENDER, now).is_ok();
+
+        assert_eq!(["a"; 5].map(passes), [true, false, false, false, false]);
+        assert_eq!(["b", "c", "d", "e"].map(passes), [true, true, true, false]);
     }
 }

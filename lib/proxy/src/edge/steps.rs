@@ -117,10 +117,9 @@ impl<'s> Steps<'s> {
         }
 
         let first = self.find_rule(head);
-        self.admitter.count(&gateway, head, Limits::OfClient)?;
-        if let Some(route) = self.policy_of(first, &gateway) {
-            self.admitter.count(&route, head, Limits::OfClient)?;
-        }
+        let route = self.policy_of(first, &gateway);
+        let both = [&*gateway].into_iter().chain(route.as_deref());
+        self.admitter.count(both, head, Limits::OfClient)?;
 
         // A browser sends no credentials with a preflight. The rule answers it, and no backend gets it.
         if first.is_some_and(|rule| rule.cors.as_ref().is_some_and(|cors| cors.answers(&*head))) {
@@ -136,13 +135,13 @@ impl<'s> Steps<'s> {
         let route = self.policy_of(last, &gateway);
         if let Some(route) = &route {
             if route_of(last) != route_of(first) {
-                self.admitter.count(route, head, Limits::OfClient)?;
+                self.admitter.count([&**route], head, Limits::OfClient)?;
             }
             self.pass_route(route, &gateway, head).await?;
         }
 
-        self.admitter.count(&gateway, head, Limits::Shared)?;
-        route.map_or(Ok(()), |route| self.admitter.count(&route, head, Limits::Shared))
+        let both = [&*gateway].into_iter().chain(route.as_deref());
+        self.admitter.count(both, head, Limits::Shared)
     }
 
     /// The policies of a route must not give the request to another route, whose policies it has not passed.

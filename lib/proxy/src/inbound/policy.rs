@@ -1,5 +1,6 @@
 //! What the policies say about the application.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use tombolo_traffic::token::Tokens;
 
 use super::Application;
 use super::grant::Grant;
+use crate::admission::forgeries;
 use crate::admission::rate::{self, Limiter, Sender};
 use crate::callee::PortId;
 use crate::codec::message::RequestHead;
@@ -62,7 +64,16 @@ impl InboundPolicy {
 
     /// Whether a policy decides about single requests.
     pub(super) fn checks_requests(&self) -> bool {
-        !self.access.is_empty() || !self.limiters.is_empty()
+        !self.access.is_empty() || self.has_rate_limits()
+    }
+
+    pub(super) fn has_rate_limits(&self) -> bool {
+        !self.limiters.is_empty()
+    }
+
+    /// Removes the headers of authorizers from a request about which none is asked.
+    pub(super) fn remove_forgeries(&self, head: &mut RequestHead) {
+        forgeries::remove_all(&self.access, head);
     }
 
     /// Counts a request against the limits of the service.
@@ -77,13 +88,21 @@ impl InboundPolicy {
             return Ok(());
         }
 
-        // The pods of a node share an IPv6 network, so each address counts alone.
-        let sender = Sender {
-            name,
-            address,
-            source: address,
-        };
-        rate::count(&self.limiters, head, sender, process.now())
+        rate::count(&self.limiters, head, sender(name, address), process.now())
+    }
+
+    /// Counts a connection as one request. Returns whether the limits of the service allow it.
+    pub(super) fn allows_connection(&self, sender: Sender<'_>, process: &Process) -> bool {
+        rate::admit(&self.limiters, None, sender, process.now()).is_ok()
+    }
+}
+
+/// The pods of a node share an IPv6 network, so each address counts alone.
+pub(super) fn sender(name: Option<&str>, address: IpAddr) -> Sender<'_> {
+    Sender {
+        name,
+        address,
+        source: address,
     }
 }
 
@@ -148,11 +167,11 @@ impl PolicyCache {
 struct ServedPort {
     id: PortId,
     protocol: AppProtocol,
-    /// The number of its ready endpoints.
+    /// The number of its ready pods.
     ready: usize,
 }
 
-/// The service ports with an endpoint at `address`. The endpoint need not be ready. Exported services come
+/// The TCP service ports with an endpoint at `address`. The endpoint need not be ready. Exported services come
 /// first, because callers from all clusters know them.
 fn services_at(snapshot: &Snapshot, address: SocketAddr) -> Vec<ServedPort> {
     let exports = snapshot.exports.values();
@@ -164,7 +183,7 @@ fn services_at(snapshot: &Snapshot, address: SocketAddr) -> Vec<ServedPort> {
 
     let mut served = Vec::new();
     for (scope, service, ports, slices) in exports.chain(services) {
-        for port in ports {
+        for port in ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
             let endpoints = || slices.iter().flat_map(|slice| port.endpoints_in(slice));
             if !endpoints().any(|(one, number)| SocketAddr::new(one.address, number) == address) {
                 continue;
@@ -176,11 +195,18 @@ fn services_at(snapshot: &Snapshot, address: SocketAddr) -> Vec<ServedPort> {
                 protocol: port.protocol,
                 port: port.port,
             };
-            let ready = endpoints().filter(|(one, _)| one.readiness == Readiness::Ready);
+            // A pod can have an address of each family, and be in two slices for a moment.
+            let ready: BTreeSet<SocketAddr> = endpoints()
+                .filter(|(one, _)| {
+                    one.readiness == Readiness::Ready && one.address.is_ipv4() == address.is_ipv4()
+                })
+                .map(|(one, number)| SocketAddr::new(one.address, number))
+                .collect();
+
             served.push(ServedPort {
                 id,
                 protocol: app_protocol(port),
-                ready: ready.count(),
+                ready: ready.len(),
             });
         }
     }
