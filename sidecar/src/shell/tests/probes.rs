@@ -199,7 +199,7 @@ async fn start_closed(application: SocketAddr, mode: Mode) -> Site {
 }
 
 /// A server with a self-signed certificate, which redirects to `/secret`.
-async fn https_server() -> SocketAddr {
+pub(super) async fn https_server() -> SocketAddr {
     let own = rcgen::generate_simple_self_signed(["other".to_owned()]).unwrap();
     let key = own.signing_key.serialize_der().try_into().unwrap();
     let config =
@@ -233,7 +233,7 @@ async fn https_server() -> SocketAddr {
 }
 
 /// The whole answer for a client that checks no certificate. Empty without one.
-async fn https(site: &Site, path: &str) -> String {
+pub(super) async fn https(site: &Site, path: &str) -> String {
     let mut curl = Command::new("curl");
     curl.args(["-sik", "--noproxy", "*", "--max-time", "20", "-H", "Host: pod"]);
     curl.arg(format!("https://{}{path}", site.inbound()));
