@@ -68,6 +68,13 @@ pub const SWAP_PRIORITY: u8 = 5;
 /// same port of the caller.
 pub const SWAP_PORT_MASK: u16 = 0xffff;
 
+/// The application sees this address where the rules cannot give it that of its caller. No interface has it, so a server does not take the
+/// caller for its own host. Istio uses the same one.
+pub const STAND_IN_V4: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 0, 6);
+
+/// The same for IPv6. The pod has only a local route for it.
+pub const STAND_IN_V6: std::net::Ipv6Addr = std::net::Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6);
+
 /// When the sidecar dials an address with this `SO_PRIORITY`, the rules refuse the application's connections to it for
 /// [`REFUSAL_LIFE_MS`]. They refuse this dial too, so it never leaves the pod.
 pub const REFUSE_PRIORITY: u8 = 6;

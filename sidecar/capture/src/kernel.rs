@@ -12,6 +12,7 @@ use nix::sys::socket::{
 use crate::Exclusions;
 use crate::message::{Chain, Existing, Step, Transaction};
 use crate::netlink;
+use crate::route;
 use crate::rules::{self, Family, Match, Rule};
 
 /// The start of an answer, with the error. The rest repeats the message.
@@ -22,7 +23,7 @@ const ANSWER_BYTES: usize = 64;
 pub struct KernelSupport {
     /// The sidecar accepts connections to closed ports too, because the kernel cannot look up sockets.
     pub without_socket_lookup: Option<Errno>,
-    /// The application sees its pod's address instead of the caller's, because the kernel cannot swap addresses.
+    /// The application sees a stand-in instead of the caller's address, because the kernel cannot swap addresses.
     pub without_address_swap: Option<Errno>,
     /// The application sees a reset instead of a refusal, because the kernel cannot reject by a set.
     pub without_refusal: Option<Errno>,
@@ -41,7 +42,7 @@ impl KernelSupport {
         let swap = self.without_address_swap.map(|reason| {
             format!(
                 "the kernel cannot swap addresses ({reason}; it needs the modules nft_nat and nft_ct). The application sees \
-                 its pod's address instead of the caller's, so it must not trust that address"
+                 127.0.0.6 or ::6 instead of the caller's address"
             )
         });
         let refusal = self.without_refusal.map(|reason| { format!(
@@ -101,7 +102,8 @@ pub fn load_for_running_pod(exclusions: &Exclusions) -> Result<KernelSupport, Er
 /// # Errors
 /// The kernel refuses.
 pub fn unload() -> Result<(), Error> {
-    commit(&Transaction::removal())?.map_err(explain)
+    commit(&Transaction::removal())?.map_err(explain)?;
+    Ok(change_route(&route::removal())?)
 }
 
 /// Like [`load`], but keeps the rules of an earlier call and then returns None.
@@ -138,7 +140,21 @@ fn load_table(exclusions: &Exclusions, existing: Existing, pod: Pod) -> Result<K
         };
         *missing = Some(answer);
     }
+
+    change_route(&route::addition())?;
     Ok(loaded)
+}
+
+/// The kernel's answer does not matter. The route may exist already, or the pod may lack IPv6. The sidecar checks what works.
+fn change_route(message: &[u8]) -> io::Result<()> {
+    let socket = open(SockProtocol::NetlinkRoute)?;
+    sendto(
+        socket.as_raw_fd(),
+        message,
+        &NetlinkAddr::new(0, 0),
+        MsgFlags::empty(),
+    )?;
+    Ok(())
 }
 
 /// Sends the table, without the features that the kernel lacks. Returns the first step that failed and the kernel's answer.
@@ -198,7 +214,7 @@ fn spare_open_connections(chain: &mut Chain, name: &'static str) -> Chain {
 }
 
 fn commit(transaction: &Transaction) -> io::Result<Result<(), (Step, Errno)>> {
-    let socket = match open() {
+    let socket = match open(SockProtocol::NetlinkNetFilter) {
         Err(answer) => return Ok(Err((Step::Transaction, answer))),
         Ok(socket) => socket,
     };
@@ -213,12 +229,12 @@ fn commit(transaction: &Transaction) -> io::Result<Result<(), (Step, Errno)>> {
     }))
 }
 
-fn open() -> nix::Result<OwnedFd> {
+fn open(protocol: SockProtocol) -> nix::Result<OwnedFd> {
     socket(
         AddressFamily::Netlink,
         SockType::Raw,
         SockFlag::SOCK_CLOEXEC,
-        SockProtocol::NetlinkNetFilter,
+        protocol,
     )
 }
 

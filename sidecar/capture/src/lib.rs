@@ -4,7 +4,7 @@
 //! It needs the capability `NET_ADMIN`, and affects only the network namespace of the calling thread.
 //!
 //! - Pure modules: [`exclusions`] (what the pod excepts), `rules` (which connections go where), `message` and
-//!   `netlink` (the rules as the kernel reads them).
+//!   `netlink` (the rules as the kernel reads them), `route` (the one route that a pod gets).
 //! - `kernel` sends the messages and explains the kernel's answer.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -15,6 +15,8 @@ mod kernel;
 mod message;
 #[cfg(target_os = "linux")]
 mod netlink;
+#[cfg(target_os = "linux")]
+mod route;
 #[cfg(target_os = "linux")]
 mod rules;
 

@@ -29,16 +29,29 @@ pub(crate) struct Header {
     pub(crate) resource: u16,
 }
 
-/// Appends a message.
+/// Appends a message of netfilter.
 pub(crate) fn append(out: &mut Vec<u8>, header: Header, sequence: u32, attributes: &[Attribute]) {
+    let [high, low] = header.resource.to_be_bytes();
+    let fields = [header.family, 0, high, low];
+    append_with_fields(out, header.kind, header.flags, sequence, &fields, attributes);
+}
+
+/// Appends a message of any protocol. `fields` are the header of that protocol.
+pub(crate) fn append_with_fields(
+    out: &mut Vec<u8>,
+    kind: i32,
+    flags: i32,
+    sequence: u32,
+    fields: &[u8],
+    attributes: &[Attribute],
+) {
     let start = out.len();
     out.extend([0; 4]); // The length, which is not known yet.
-    out.extend(short(header.kind).to_ne_bytes());
-    out.extend(short(header.flags | libc::NLM_F_REQUEST).to_ne_bytes());
+    out.extend(short(kind).to_ne_bytes());
+    out.extend(short(flags | libc::NLM_F_REQUEST).to_ne_bytes());
     out.extend(sequence.to_ne_bytes());
     out.extend([0; 4]); // The sender: the kernel knows it.
-    out.extend([header.family, 0]);
-    out.extend(header.resource.to_be_bytes());
+    out.extend(fields);
     append_attributes(out, attributes);
     let length = u32::try_from(out.len() - start).expect("a message is shorter than 4 GiB");
     out[start..start + 4].copy_from_slice(&length.to_ne_bytes());

@@ -9,7 +9,7 @@ use tombolo_observability::workload::Workload;
 use tombolo_proxy::drill::plan::REPORT_MAX_BYTES;
 use tombolo_proxy::drill::{Sender, send_traffic};
 use tombolo_proxy::inbound::{Application, Inbound};
-use tombolo_proxy::upstream::OwnConnections;
+use tombolo_proxy::upstream::{DialSource, OwnConnections};
 use tombolo_sidecar_core::shell::core::{CACHE, Core, Feeds, Setup, listen};
 use tombolo_sidecar_core::shell::tap;
 use tombolo_sidecar_core::topology::Topology;
@@ -111,7 +111,7 @@ pub(super) async fn serve(
             listen: inbound.listen,
             address: inbound.target,
             is_strict: inbound.mode == Mode::Strict,
-            keeps_caller_address: false,
+            source: DialSource::Host,
             probes: config.probes.clone(),
         };
         let inbound = Inbound::new(Arc::clone(&core.proxy), application);

@@ -31,7 +31,7 @@ use tombolo_clusterset::{ClusterId, Link, LinkState};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Flow, FlowPath, Handling, UdpFlow};
 
-pub use self::application::can_keep_caller_address;
+pub use self::application::DialSource;
 use self::delay::Delay;
 use self::direct::Fallbacks;
 use self::endpoint::HANDSHAKES_AT_ONCE;

@@ -1,7 +1,7 @@
 //! Incoming connections of the pod.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use tombolo_daemon::Seams;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_proxy::inbound::{Application, Inbound, Probe};
 use tombolo_proxy::outbound::Outbound;
-use tombolo_proxy::upstream::can_keep_caller_address;
+use tombolo_proxy::upstream::DialSource;
 use tombolo_sidecar_core::pod::PodConfig;
 use tombolo_wire::local::SnapshotFeed;
 
@@ -23,7 +23,8 @@ const APPLICATIONS_MAX: usize = 1_024;
 #[derive(Debug)]
 pub(super) struct Applications {
     probes: Vec<Probe>,
-    keeps_caller_address: bool,
+    /// For each address of the pod, where the connections to it come from.
+    sources: Vec<(IpAddr, DialSource)>,
     proxy: Arc<Outbound>,
     snapshots: SnapshotFeed,
     known: Mutex<HashMap<SocketAddr, Arc<Inbound>>>,
@@ -38,8 +39,13 @@ impl Applications {
     ) -> Self {
         let probes = std::env::var(PROBES_VARIABLE).unwrap_or_default();
 
+        let mut sources = Vec::new();
+        for own in &config.ips {
+            sources.push((*own, DialSource::of_pod(&*seams.network, *own).await));
+        }
+
         Self {
-            keeps_caller_address: keeps_caller_address(config, seams).await,
+            sources,
             probes: probes.lines().filter_map(Probe::parse).collect(),
             proxy,
             snapshots,
@@ -73,23 +79,22 @@ impl Applications {
                 listen: called,
                 address: called,
                 is_strict: false,
-                keeps_caller_address: self.keeps_caller_address,
+                source: self.source(called),
                 probes: probes.cloned().collect(),
             };
             Inbound::new(Arc::clone(&self.proxy), application)
         };
         Arc::clone(known.entry(called).or_insert_with(new))
     }
-}
 
-/// Whether the rules of the pod swap addresses. They do so for both families or for none.
-async fn keeps_caller_address(config: &PodConfig, seams: &Seams) -> bool {
-    let Some(own) = config.ips.first() else {
-        return false;
-    };
-    let checked = can_keep_caller_address(&*seams.network, *own).await;
-    let warn = |error: &std::io::Error| {
-        tracing::warn!(%error, "the application sees its pod's address instead of the caller's; see the log of the container tombolo-rules");
-    };
-    checked.inspect_err(warn).is_ok()
+    /// A further interface can have an address of a family that Kubernetes does not list for the pod.
+    fn source(&self, called: SocketAddr) -> DialSource {
+        let of_family = self
+            .sources
+            .iter()
+            .find(|(own, _)| own.is_ipv4() == called.is_ipv4());
+        of_family
+            .or(self.sources.first())
+            .map_or(DialSource::Host, |(_, source)| *source)
+    }
 }

@@ -103,6 +103,10 @@ impl Network for HostNetwork {
             setsockopt(&socket, sockopt::Priority, &priority.into())?;
             // The port is chosen when the peer is known. Otherwise all peers would share one range of ports.
             setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
+            if source.is_ipv6() {
+                // Unlike IPv4, a local route is not enough to bind an address.
+                setsockopt(&socket, sockopt::IpFreebind, &true)?;
+            }
             socket.set_nodelay(true)?;
             keep_alive(&socket)?;
             socket.bind(SocketAddr::new(source, 0))?;
