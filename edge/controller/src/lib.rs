@@ -15,6 +15,7 @@ mod plan;
 mod served;
 mod shell;
 mod status;
+mod stored;
 mod workload;
 
 pub use config::Config;

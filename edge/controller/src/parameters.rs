@@ -41,17 +41,17 @@ pub(crate) struct Parameters {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Service {
+    /// Without a value, a Gateway of Gateway API gets a load balancer, and one for Istio's Gateways gets none.
     #[serde(rename = "type")]
-    pub(crate) kind: ServiceType,
+    pub(crate) kind: Option<ServiceType>,
     pub(crate) annotations: BTreeMap<String, String>,
     pub(crate) external_traffic_policy: TrafficPolicy,
     pub(crate) load_balancer_class: Option<String>,
     pub(crate) load_balancer_source_ranges: Vec<IpNet>,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ServiceType {
-    #[default]
     LoadBalancer,
     NodePort,
     #[serde(rename = "ClusterIP")]

@@ -14,9 +14,10 @@ use tombolo_traffic::gateway::GATEWAY_LABEL;
 
 use crate::config::Config;
 use crate::kinds::{ACCOUNT, BUDGET, DEPLOYMENT, GATEWAY, Kind, SERVICE};
-use crate::objects::{Id, MANAGED_BY, Objects};
+use crate::objects::{Id, MANAGED_BY, Objects, TYPE_FROM_PARAMETERS};
 use crate::parameters::{Parameters, ServiceType};
 use crate::served::ServedGateway;
+use crate::stored::has_earlier_load_balancer;
 
 /// Longest value of a label.
 const LABEL_MAX: usize = 63;
@@ -51,6 +52,18 @@ pub(crate) fn objects(
     objects: &Objects,
 ) -> Vec<DesiredObject> {
     let metadata = metadata(served);
+    let stated_type = parameters.service.kind;
+    let is_of_istio = served.review.ingress.is_some();
+    let stored = objects.get(SERVICE, served.namespace(), &served.name);
+
+    // Istio's own Service may have been internal, and its Gateways do not say so.
+    let needs_stated_type =
+        is_of_istio && (stated_type.is_some() || !stored.is_some_and(has_earlier_load_balancer));
+    let service_type = stated_type.unwrap_or(match needs_stated_type {
+        true => ServiceType::ClusterIp,
+        false => ServiceType::LoadBalancer,
+    });
+
     let owner = served.review.document.as_ref().and_then(|own| {
         let uid = &objects.get(GATEWAY, served.namespace(), &own.name)?.uid;
         Some(json!([{ "apiVersion": format!("{GATEWAY_API}/v1"), "kind": "Gateway", "name": own.name, "uid": uid }]))
@@ -67,6 +80,9 @@ pub(crate) fn objects(
         }
         if kind == SERVICE && parameters.settings().health_path.is_some() {
             own["annotations"][HEALTH_PATH_OF] = served.gateway.name.name.as_str().into();
+        }
+        if kind == SERVICE && needs_stated_type {
+            own["annotations"][TYPE_FROM_PARAMETERS] = "true".into();
         }
         remove_nulls(&mut value);
         DesiredObject {
@@ -88,7 +104,7 @@ pub(crate) fn objects(
         desired(
             SERVICE,
             &served.name,
-            json!({ "spec": service(served, parameters, addresses) }),
+            json!({ "spec": service(served, service_type, parameters, addresses) }),
         ),
         desired(
             ACCOUNT,
@@ -139,20 +155,25 @@ fn metadata(served: &ServedGateway) -> Value {
     json!({ "labels": labels, "annotations": of_user("annotations") })
 }
 
-fn service(served: &ServedGateway, parameters: &Parameters, addresses: &[IpAddr]) -> Value {
+fn service(
+    served: &ServedGateway,
+    kind: ServiceType,
+    parameters: &Parameters,
+    addresses: &[IpAddr],
+) -> Value {
     let ports = served.ports().into_iter().map(|(transport, port)| {
         let name = format!("{}-{port}", transport.as_str().to_ascii_lowercase());
         json!({ "name": name, "protocol": transport.as_str(), "port": port, "targetPort": port })
     });
     let own = &parameters.service;
     let mut spec = json!({
-        "type": own.kind,
+        "type": kind,
         "selector": { EDGE_LABEL: served.name },
         "ports": ports.collect::<Vec<_>>(),
         "ipFamilyPolicy": "PreferDualStack",
-        "externalTrafficPolicy": (own.kind != ServiceType::ClusterIp).then_some(own.external_traffic_policy),
+        "externalTrafficPolicy": (kind != ServiceType::ClusterIp).then_some(own.external_traffic_policy),
     });
-    if own.kind == ServiceType::LoadBalancer {
+    if kind == ServiceType::LoadBalancer {
         spec["loadBalancerIP"] = json!(addresses.first());
         spec["loadBalancerClass"] = json!(own.load_balancer_class);
         spec["loadBalancerSourceRanges"] = json!(own.load_balancer_source_ranges);

@@ -125,6 +125,9 @@ impl Entry {
 }
 
 impl Ingresses {
+    /// The ConfigMap in Istio's namespace that names them.
+    pub const CONFIG_MAP: &str = CONFIG_MAP;
+
     /// The name of the ConfigMap.
     #[must_use]
     pub fn config_map() -> Option<Name> {
@@ -176,7 +179,7 @@ impl Ingresses {
         let selector = selector(gateway);
         match self.of_selector(selector) {
             Some(own) => format!(
-                "no edge has the labels of its selector; to give it one with a load balancer of its own, add the entry `{}: 'labels: {selector}'` to \
+                "no edge has the labels of its selector; to give it one, add the entry `{}: 'labels: {selector}'` to \
                  the data of the ConfigMap {ISTIO_ROOT_NAMESPACE}/{CONFIG_MAP}",
                 own.name.name
             ),

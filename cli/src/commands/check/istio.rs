@@ -1,5 +1,7 @@
 //! Says what would become of the Istio objects of a cluster if it joined with `--istio-kinds`.
 
+mod services;
+
 use std::collections::BTreeSet;
 
 use anyhow::Result;
@@ -22,6 +24,9 @@ pub(super) async fn check(
         let has_edge = has_gateway && gateways::check(cluster, system, namespace, findings).await;
 
         check_objects(cluster.context(), &objects, has_edge, findings);
+        if has_gateway {
+            services::check(cluster, &objects, findings).await;
+        }
     }
     Ok(())
 }

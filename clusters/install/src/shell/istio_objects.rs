@@ -1,10 +1,13 @@
 //! Reads the objects of Istio in a cluster, whether Tombolo applies their kinds or not.
 
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use serde_json::{Value, json};
 use tombolo_clusterset::Namespace;
+use tombolo_edge_rules::{Document, Ingresses};
+use tombolo_kubernetes::api::well_known::EDGE_LABEL;
 
 use super::cluster::Cluster;
 use super::error::Error;
@@ -53,6 +56,33 @@ pub async fn list(cluster: &Cluster, namespace: Option<&Namespace>) -> Result<Ve
         }
     }
     Ok(objects)
+}
+
+/// The Services that can lead to the pods of Istio's ingress gateways: all but those of Tombolo's.
+///
+/// # Errors
+/// If they cannot be listed.
+pub async fn services(cluster: &Cluster) -> Result<Vec<Value>, Error> {
+    let api = Api::<Service>::all(cluster.client());
+    let of_others = ListParams::default().labels(&format!("!{EDGE_LABEL}"));
+
+    let found = list::all(&api, of_others, |service| serde_json::to_value(service).ok()).await;
+    found.map_err(|error| Error::api("list the Services", &error))
+}
+
+/// The ingress gateways that take the place of Istio's.
+///
+/// # Errors
+/// If their ConfigMap cannot be read.
+pub async fn ingresses(cluster: &Cluster) -> Result<Ingresses, Error> {
+    let api = Api::<ConfigMap>::namespaced(cluster.client(), ROOT_NAMESPACE);
+    let name = Ingresses::CONFIG_MAP;
+    let found = api.get_opt(name).await;
+    let found =
+        found.map_err(|error| Error::api(format!("read the ConfigMap {ROOT_NAMESPACE}/{name}"), &error))?;
+
+    let document = Document::read("v1", "ConfigMap", || serde_json::to_value(found?).ok());
+    Ok(Ingresses::read(&document))
 }
 
 /// None if the definition is not one of Istio's.

@@ -3,6 +3,11 @@ apiVersion: v1
 kind: Namespace
 metadata: {name: istio-system}
 ---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: tombolo-gateways, namespace: istio-system}
+data: {istio-ingressgateway: "parameters: {service: {type: LoadBalancer}}"}
+---
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata: {name: shop, namespace: shop}
