@@ -1,6 +1,6 @@
 //! The kinds of objects that the controller watches.
 
-use tombolo_edge_rules::{GATEWAY_API, ISTIO};
+use tombolo_edge_rules::{GATEWAY_API, ISTIO, ISTIO_SECURITY, MESH};
 
 /// A kind of the API server.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +42,13 @@ const fn of_gateway_api(name: &'static str, plural: &'static str, versions: &'st
     }
 }
 
+const fn of_mesh(name: &'static str, plural: &'static str) -> Kind {
+    Kind {
+        versions: &["v1alpha1"],
+        ..kind(MESH, name, plural, Extent::Whole)
+    }
+}
+
 pub(crate) const CLASS: &Kind = &of_gateway_api("GatewayClass", "gatewayclasses", &["v1"]);
 pub(crate) const GATEWAY: &Kind = &of_gateway_api("Gateway", "gateways", &["v1"]);
 pub(crate) const SET: &Kind = &of_gateway_api("ListenerSet", "listenersets", &["v1"]);
@@ -59,6 +66,24 @@ pub(crate) const ISTIO_GATEWAY: &Kind = &kind(ISTIO, "Gateway", "gateways", Exte
 const VIRTUAL_SERVICE: &Kind = &kind(ISTIO, "VirtualService", "virtualservices", Extent::Whole);
 const SERVICE_ENTRY: &Kind = &kind(ISTIO, "ServiceEntry", "serviceentries", Extent::Whole);
 const DESTINATION_RULE: &Kind = &kind(ISTIO, "DestinationRule", "destinationrules", Extent::Whole);
+pub(crate) const OWN_POLICIES: [&Kind; 2] = [
+    &of_mesh("AccessPolicy", "accesspolicies"),
+    &of_mesh("TrafficPolicy", "trafficpolicies"),
+];
+pub(crate) const ISTIO_POLICIES: [&Kind; 2] = [
+    &kind(
+        ISTIO_SECURITY,
+        "AuthorizationPolicy",
+        "authorizationpolicies",
+        Extent::Whole,
+    ),
+    &kind(
+        ISTIO_SECURITY,
+        "RequestAuthentication",
+        "requestauthentications",
+        Extent::Whole,
+    ),
+];
 const NAMESPACE: &Kind = &kind("", "Namespace", "namespaces", Extent::Metadata);
 pub(crate) const SECRET: &Kind = &kind("", "Secret", "secrets", Extent::Metadata);
 pub(crate) const CONFIG_MAP: &Kind = &kind("", "ConfigMap", "configmaps", Extent::Metadata);
@@ -88,6 +113,7 @@ pub(crate) const WORKLOAD: [&Kind; 4] = [SERVICE, ACCOUNT, DEPLOYMENT, BUDGET];
 pub(crate) fn watched(istio_kinds: bool) -> Vec<&'static Kind> {
     let of_istio = [ISTIO_GATEWAY, VIRTUAL_SERVICE, SERVICE_ENTRY, DESTINATION_RULE]
         .into_iter()
+        .chain(ISTIO_POLICIES)
         .filter(|_| istio_kinds);
     let others = [
         CLASS, GATEWAY, SET, POLICY, GRANT, NAMESPACE, SECRET, CONFIG_MAP, IMPORT,
@@ -95,6 +121,7 @@ pub(crate) fn watched(istio_kinds: bool) -> Vec<&'static Kind> {
     others
         .into_iter()
         .chain(ROUTES)
+        .chain(OWN_POLICIES)
         .chain(WORKLOAD)
         .chain(of_istio)
         .collect()
@@ -104,6 +131,20 @@ impl Kind {
     /// Whether its content is fetched only for the objects that a Gateway names.
     pub(crate) fn is_fetched(&self) -> bool {
         self == SECRET || self == CONFIG_MAP
+    }
+
+    /// Whether its objects can make the edge serve further calls.
+    pub(crate) fn routes_calls(&self) -> bool {
+        ROUTES.contains(&self)
+            || [GATEWAY, SET, ISTIO_GATEWAY, VIRTUAL_SERVICE, SERVICE_ENTRY].contains(&self)
+    }
+
+    /// The kind as a policy that decides about calls to the edge. None for other kinds.
+    pub(crate) fn policy(&self) -> Option<tombolo_traffic::Kind> {
+        let is_policy = OWN_POLICIES.contains(&self) || ISTIO_POLICIES.contains(&self);
+        let mut all = tombolo_traffic::Kind::ALL.into_iter();
+
+        all.find(|kind| is_policy && kind.as_str() == self.name)
     }
 
     pub(crate) fn api_version(&self, version: &str) -> String {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use serde_json::{Value, json};
 use tombolo_clusterset::ServicePort;
 use tombolo_edge_rules::review::Fault;
@@ -16,6 +17,9 @@ use crate::kinds::{ACCOUNT, CLASS, CONFIG_MAP, IMPORT, Kind, SECRET};
 
 /// The label that marks the objects of the controller.
 pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+
+/// Marks the Service of a gateway for Istio's Gateways if its type follows only from its parameters.
+pub(crate) const TYPE_FROM_PARAMETERS: &str = "tombolo.io/type-from-parameters";
 
 /// Names an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +41,8 @@ pub(crate) struct Object {
     pub(crate) is_deleted: bool,
     /// Whether the controller has created it.
     pub(crate) is_own: bool,
+    /// Whether it has the annotation [`TYPE_FROM_PARAMETERS`].
+    pub(crate) has_type_from_parameters: bool,
     /// Name and UID of its first owner.
     pub(crate) owner: Option<(String, String)>,
     /// None for kinds that the edge does not read, or that are fetched.
@@ -124,6 +130,7 @@ impl Object {
             created: text(&metadata["creationTimestamp"]),
             is_deleted: metadata["deletionTimestamp"].is_string(),
             is_own,
+            has_type_from_parameters: metadata["annotations"][TYPE_FROM_PARAMETERS].is_string(),
             owner: (metadata["ownerReferences"].get(0))
                 .map(|owner| (text(&owner["name"]), text(&owner["uid"]))),
             document: None,
@@ -132,7 +139,11 @@ impl Object {
             status: status.filter(|_| kind != IMPORT).unwrap_or_default(),
             stated: OnceLock::new(),
         };
-        if !kind.is_fetched() {
+        if let Some(policy) = kind.policy() {
+            let read = serde_json::from_value(value).ok();
+            let read = read.and_then(|value| observe::policy(policy, &value).ok());
+            object.document = read.and_then(|read| Document::of_policy(&read.object));
+        } else if !kind.is_fetched() {
             object.document = Document::read(&kind.api_version("v1"), kind.name, || Some(value));
         }
         (id, object)
@@ -214,6 +225,23 @@ impl Objects {
                 .values()
                 .filter_map(|(_, document)| document.as_ref()),
         )
+    }
+
+    /// The namespaces with an object that is new or changed since `before`, and that can make the edge serve further calls.
+    pub(crate) fn namespaces_with_new_routes(&self, before: &Self) -> BTreeSet<String> {
+        let changed = before.all.diff(&self.all).filter_map(|change| match change {
+            DiffItem::Add(id, new) => new.document.is_some().then_some(id),
+            DiffItem::Update {
+                old: (_, old),
+                new: (id, new),
+            } => (old.document != new.document).then_some(id),
+            DiffItem::Remove(..) => None,
+        });
+
+        changed
+            .filter(|id| id.kind.routes_calls())
+            .map(|id| id.namespace.clone())
+            .collect()
     }
 
     /// A Secret or ConfigMap that was fetched.

@@ -12,6 +12,7 @@ use tombolo_edge_rules::review::{Fault, Review};
 use tombolo_edge_rules::{Builder, CONTROLLER, Document, GATEWAY_API, Gateway, Ingress, Ingresses, Name};
 use tombolo_traffic::gateway::report::GatewayReport;
 use tombolo_traffic::gateway::{EGRESS_CLASS, short_name};
+use tombolo_traffic::name::{ISTIO_ROOT_NAMESPACE, ROOT_NAMESPACE};
 
 use crate::config::Config;
 use crate::kinds::{ACCOUNT, CLASS, GATEWAY};
@@ -76,11 +77,11 @@ impl Built {
         let is_foreign = |one: &Document| {
             ingresses.lack(one) || one.is(GATEWAY_API, "Gateway") && !built.classes.contains_key(class(one))
         };
-        let documents: Vec<Document> = objects
+        let (policies, documents): (Vec<Document>, Vec<Document>) = objects
             .documents()
             .filter(|one| !is_foreign(one))
             .cloned()
-            .collect();
+            .partition(|one| one.is_policy());
         let mut gateways = builder.build(documents);
         gateways.sort_by_cached_key(|(_, review)| {
             let own = review.document.as_ref()?;
@@ -104,8 +105,15 @@ impl Built {
             // An account of somebody else must not get the keys.
             if let Some(mesh) = mesh.filter(|_| objects.get(ACCOUNT, &namespace, &served.account).is_some()) {
                 let mesh = mesh.to_owned();
+                let documents = with_policies(documents, &namespace, &policies);
                 let feed = feeds.entry((namespace, served.account.clone()));
-                feed.or_insert_with(|| Arc::new(Feed { mesh, documents }));
+                feed.or_insert_with(|| {
+                    Arc::new(Feed {
+                        mesh,
+                        has_policies: true,
+                        documents,
+                    })
+                });
             }
             built.served.push(served);
         }
@@ -155,7 +163,7 @@ impl Built {
         let parameters = parameters.map(|mut parameters| {
             // Only sidecars of this cluster call an egress gateway.
             if class == EGRESS_CLASS || review.is_cluster_only {
-                parameters.service.kind = ServiceType::ClusterIp;
+                parameters.service.kind = Some(ServiceType::ClusterIp);
             }
             parameters
         });
@@ -204,6 +212,22 @@ impl ServedGateway {
         all.filter(|port| *port != (Transport::Tcp, SIDECAR_ADMIN_PORT))
             .collect()
     }
+}
+
+/// The `documents` of a Gateway in `namespace`, with those `policies` that can concern it or its routes. So no route arrives without its policy.
+fn with_policies(mut documents: Vec<Document>, namespace: &str, policies: &[Document]) -> Vec<Document> {
+    let of_documents = documents.iter().map(|one| one.namespace.as_str());
+    let namespaces: BTreeSet<&str> = of_documents
+        .chain([namespace, ROOT_NAMESPACE, ISTIO_ROOT_NAMESPACE])
+        .collect();
+    let concerning = policies
+        .iter()
+        .filter(|one| namespaces.contains(one.namespace.as_str()));
+    let concerning: Vec<Document> = concerning.cloned().collect();
+
+    documents.extend(concerning);
+    documents.sort_by(|one, other| Name::cmp(one, other));
+    documents
 }
 
 fn class(gateway: &Document) -> &str {

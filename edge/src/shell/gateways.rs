@@ -78,7 +78,7 @@ impl GatewayTask {
     }
 
     async fn follow(&mut self, mut documents: Documents, is_serving: &Blocker, seams: &Seams) -> TaskResult {
-        // The backends come with the first snapshot, and in a pod also the access rules.
+        // The backends come with the first snapshot, and so do the keys of token issuers.
         self.snapshots.first().await.ok_or("the snapshots have ended")?;
         let mut served = Vec::new();
         let mut rebind_at = None;

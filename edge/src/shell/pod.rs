@@ -61,14 +61,11 @@ async fn serve(launch: Launch, seams: Seams, shutdown: Shutdown) -> Result<(), E
     feeds.mark_changed();
     let documents = unfold(feeds, |mut feeds| async move {
         feeds.changed().await.ok()?;
-        let documents = feeds.borrow_and_update().as_ref()?.documents.clone();
-        Some((
-            Objects {
-                documents,
-                policies: None,
-            },
-            feeds,
-        ))
+        let objects = feeds.borrow_and_update().as_ref().map(|feed| Objects {
+            documents: feed.routing(),
+            policies: feed.policies(),
+        })?;
+        Some((objects, feeds))
     });
     let edge = Edge::new(Arc::clone(&member.core.proxy), launch.settings);
     let task = GatewayTask::new(

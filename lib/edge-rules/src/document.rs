@@ -20,6 +20,10 @@ use tombolo_traffic_api::{Findings, Object};
 pub const GATEWAY_API: &str = "gateway.networking.k8s.io";
 /// The group of Istio's Gateway.
 pub const ISTIO: &str = "networking.istio.io";
+/// The group of Istio's access policies.
+pub const ISTIO_SECURITY: &str = "security.istio.io";
+/// The group of Tombolo's policies.
+pub const MESH: &str = "mesh.tombolo.io";
 
 /// The `gatewayClassName` of Tombolo.
 pub const CLASS: &str = "tombolo";
@@ -46,6 +50,14 @@ const KINDS: [(&str, &str); 17] = [
     (ISTIO, "Gateway"),
     (ISTIO, "ServiceEntry"),
     (ISTIO, "VirtualService"),
+];
+
+/// The policies that an edge gets together with its routes.
+const POLICIES: [(&str, &str); 4] = [
+    (MESH, "AccessPolicy"),
+    (MESH, "TrafficPolicy"),
+    (ISTIO_SECURITY, "AuthorizationPolicy"),
+    (ISTIO_SECURITY, "RequestAuthentication"),
 ];
 
 /// The entries of a Secret that the edge needs, each with its older name in Istio. It never gets the others.
@@ -86,7 +98,10 @@ impl Name {
     /// None for a kind that the edge does not read, and for an invalid namespace.
     #[must_use]
     pub fn new(group: &str, kind: &str, namespace: &str, name: &str) -> Option<Self> {
-        let (group, kind) = KINDS.into_iter().find(|known| *known == (group, kind))?;
+        let (group, kind) = KINDS
+            .into_iter()
+            .chain(POLICIES)
+            .find(|known| *known == (group, kind))?;
         Some(Self {
             group,
             kind,
@@ -99,6 +114,12 @@ impl Name {
     #[must_use]
     pub fn is(&self, group: &str, kind: &str) -> bool {
         (self.group, self.kind) == (group, kind)
+    }
+
+    /// Whether the object is a policy that decides about calls. Gateways are built without these.
+    #[must_use]
+    pub fn is_policy(&self) -> bool {
+        POLICIES.contains(&(self.group, self.kind))
     }
 
     /// Whether the object is a route of Gateway API.
@@ -166,6 +187,20 @@ impl Document {
             _ => false,
         };
         is_needed.then(|| Self::of_object(object, object.encode()))
+    }
+
+    /// The document of a policy that can decide about a call to the edge. None for other objects.
+    #[must_use]
+    pub fn of_policy(object: &Object) -> Option<Self> {
+        object
+            .may_concern_edge()
+            .then(|| Self::of_object(object, object.encode()))
+    }
+
+    /// The object of [`Self::of_policy`]. An access policy that this version cannot read denies all calls.
+    pub(crate) fn policy(&self) -> Option<Object> {
+        let read = self.object().map(Arc::unwrap_or_clone);
+        read.or_else(|| Object::unreadable(&self.to_string()))
     }
 
     /// The object of [`Self::of_egress`].

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
+use tombolo_traffic_api::Object;
 
 use crate::document::{Document, Name};
 use crate::settings::Settings;
@@ -60,6 +61,8 @@ pub struct Update {
     pub refusal: Option<String>,
     /// New settings for the connection to `mesh`, as sidecars get them.
     pub mesh: Option<String>,
+    /// A new value of [`Feed::has_policies`].
+    pub has_policies: Option<bool>,
     /// New and changed documents.
     #[serde(deserialize_with = "known")]
     pub changed: Vec<Document>,
@@ -73,17 +76,38 @@ pub struct Update {
 pub struct Feed {
     /// See [`Update::mesh`].
     pub mesh: String,
+    /// Whether the documents include the policies. A controller of the last release sends none.
+    pub has_policies: bool,
     /// In the order of their names.
     pub documents: Vec<Document>,
 }
 
 impl Feed {
+    /// The documents from which the Gateway is built.
+    #[must_use]
+    pub fn routing(&self) -> Vec<Document> {
+        self.documents
+            .iter()
+            .filter(|one| !one.is_policy())
+            .cloned()
+            .collect()
+    }
+
+    /// The policies that were in force together with these documents. None: the feed does not say.
+    #[must_use]
+    pub fn policies(&self) -> Option<Vec<Object>> {
+        let documents = self.documents.iter().filter(|one| one.is_policy());
+        self.has_policies
+            .then(|| documents.filter_map(Document::policy).collect())
+    }
+
     /// The update that turns `old` into this feed.
     #[must_use]
     pub fn since(&self, old: &Self) -> Update {
         let mut update = Update::default();
         let mut before = old.documents.iter().peekable();
         update.mesh = (self.mesh != old.mesh).then(|| self.mesh.clone());
+        update.has_policies = (self.has_policies != old.has_policies).then_some(self.has_policies);
         for document in &self.documents {
             if before.next_if(|one| *one == document).is_some() {
                 continue;
@@ -103,6 +127,7 @@ impl Feed {
     pub fn apply(&mut self, update: Update) -> bool {
         let has_changes = update != Update::default();
         self.mesh = update.mesh.unwrap_or_else(|| std::mem::take(&mut self.mesh));
+        self.has_policies = update.has_policies.unwrap_or(self.has_policies);
         let removed = update.removed.into_iter().map(|name| (name, None));
         let changed = update
             .changed
@@ -156,6 +181,7 @@ mod tests {
         };
         Feed {
             mesh: format!("{}", versions.len()),
+            has_policies: versions.contains_key(&0),
             documents: versions.iter().map(document).collect(),
         }
     }

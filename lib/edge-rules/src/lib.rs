@@ -36,7 +36,7 @@ mod tls_offer;
 pub use self::backend_tls::BackendPolicy;
 pub use self::builder::{Builder, for_one_process, gateways, reviewed};
 pub use self::client::{client_address, is_trusted};
-pub use self::document::{CLASS, CONTROLLER, Document, GATEWAY_API, ISTIO, Name};
+pub use self::document::{CLASS, CONTROLLER, Document, GATEWAY_API, ISTIO, ISTIO_SECURITY, MESH, Name};
 pub use self::exits::{Exit, Exits, Payload};
 pub use self::gateway::{Gateway, Listener, ListenerTls, Protocol, Routing};
 pub use self::hostname::{Hostname, requested_host};

@@ -82,6 +82,18 @@ pub const EDGE: &[Permission] = &[
         "reads Istio's Gateways and the hosts of egress gateways, if Istio's kinds apply",
     ),
     everywhere(
+        "mesh.tombolo.io",
+        &["accesspolicies", "trafficpolicies"],
+        READ_VERBS,
+        "sends each route together with its policies",
+    ),
+    everywhere(
+        "security.istio.io",
+        &["authorizationpolicies", "requestauthentications"],
+        READ_VERBS,
+        "does the same with Istio's policies, if Istio's kinds apply",
+    ),
+    everywhere(
         "multicluster.x-k8s.io",
         &["serviceimports"],
         READ_VERBS,

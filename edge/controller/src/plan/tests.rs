@@ -527,3 +527,120 @@ fn a_further_selector_gets_pods_only_once_the_user_names_it() {
         assert_eq!(services(&cluster), 2);
     }
 }
+
+const ISTIO_SPEC: &str = "{spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, protocol: HTTP}, hosts: [admin.test]}]}}";
+
+/// Gives the usual ingress gateway these settings of its Service, and returns the type that it then has.
+fn type_with(cluster: &mut Cluster, service: &str) -> Value {
+    let data = json!({ "data": { "istio-ingressgateway": format!("parameters: {{service: {service}}}") } });
+    cluster.put(
+        kinds::CONFIG_MAP,
+        "istio-system/tombolo-gateways",
+        &data.to_string(),
+    );
+    cluster.settle();
+
+    cluster.get(SERVICE, "istio-system/istio-ingressgateway").unwrap()["spec"]["type"].clone()
+}
+
+#[test]
+fn a_gateway_for_istio_is_public_only_while_its_parameters_say_so() {
+    let mut cluster = Cluster::new();
+    cluster.put(ISTIO_GATEWAY, "shop/admin", ISTIO_SPEC);
+    cluster.settle();
+    let service = cluster.get(SERVICE, "istio-system/istio-ingressgateway").unwrap();
+    assert_eq!(service["spec"]["type"], "ClusterIP");
+
+    assert_eq!(
+        type_with(&mut cluster, "{annotations: {internal: 'true'}}"),
+        "ClusterIP"
+    );
+    assert_eq!(
+        type_with(
+            &mut cluster,
+            "{type: LoadBalancer, annotations: {internal: 'true'}}"
+        ),
+        "LoadBalancer"
+    );
+    assert_eq!(type_with(&mut cluster, "{}"), "ClusterIP");
+}
+
+#[test]
+fn a_gateway_for_istio_keeps_the_load_balancer_of_the_last_release() {
+    let mut cluster = Cluster::new();
+    cluster.put(ISTIO_GATEWAY, "shop/admin", ISTIO_SPEC);
+    type_with(&mut cluster, "{type: LoadBalancer}");
+    let id = Id::new(SERVICE, "istio-system", "istio-ingressgateway");
+    cluster.stored.get_mut(&id).unwrap()["metadata"]["annotations"] = json!({});
+    cluster.applied = Applied::new();
+
+    assert_eq!(type_with(&mut cluster, "{}"), "LoadBalancer");
+    assert_eq!(type_with(&mut cluster, "{annotations: {a: b}}"), "LoadBalancer");
+    assert_eq!(type_with(&mut cluster, "{type: NodePort}"), "NodePort");
+    assert_eq!(type_with(&mut cluster, "{}"), "ClusterIP");
+}
+
+#[test]
+fn a_route_reaches_its_pods_together_with_its_policies() {
+    let [access, traffic] = kinds::OWN_POLICIES;
+    let feed = |cluster: &Cluster| {
+        Arc::clone(&cluster.built().1.feeds[&("shop".to_owned(), "door-tombolo".to_owned())])
+    };
+    let mut cluster = Cluster::new();
+    let listener = "{name: web, protocol: HTTP, port: 80, allowedRoutes: {namespaces: {from: All}}}";
+    cluster.put(
+        GATEWAY,
+        "shop/door",
+        &format!("{{spec: {{gatewayClassName: tombolo, listeners: [{listener}]}}}}"),
+    );
+    cluster.settle();
+
+    let target = "targetRefs: [{kind: HTTPRoute, name: admin}]";
+    let staff = format!("{{spec: {{{target}, rules: [{{addresses: [10.0.0.0/8]}}]}}}}");
+    cluster.put(access, "bank/staff", &staff);
+    cluster.put(access, "other/staff", &staff);
+    cluster.put(access, "tombolo-system/wrong", "{spec: {rulez: []}}");
+    cluster.put(
+        traffic,
+        "bank/limit",
+        &format!("{{spec: {{{target}, rateLimits: [{{requests: 1}}]}}}}"),
+    );
+    cluster.put(
+        traffic,
+        "bank/of-pods",
+        "{spec: {targetRefs: [{name: web}], rateLimits: [{requests: 1}]}}",
+    );
+    cluster.put(kinds::ISTIO_POLICIES[0], "shop/closed", "{spec: {}}");
+    let before = feed(&cluster);
+    let objects = cluster.built().0;
+
+    let route = "{spec: {parentRefs: [{namespace: shop, name: door}], rules: [{backendRefs: [{name: web, port: 80}]}]}}";
+    cluster.put(ROUTES[0], "bank/admin", route);
+    let mut of_pod = tombolo_edge_rules::feed::Feed::default();
+    for update in [before.since(&of_pod), feed(&cluster).since(&before)] {
+        of_pod.apply(serde_json::from_value(json!(update)).unwrap());
+    }
+
+    assert_eq!(
+        tombolo_edge_rules::gateways(&of_pod.routing())[0].listeners[0].routes,
+        1
+    );
+    let policies = of_pod.policies().unwrap_or_default();
+    let names: Vec<String> = policies.iter().map(|policy| policy.name.to_string()).collect();
+    assert_eq!(
+        names,
+        [
+            "AccessPolicy/bank/staff",
+            "AccessPolicy/tombolo-system/wrong",
+            "TrafficPolicy/bank/limit",
+            "AuthorizationPolicy/shop/closed"
+        ]
+    );
+    assert!(policies[1].problems.is_some());
+
+    // The controller reads the policies of this namespace again, because their watch can lag.
+    assert_eq!(
+        cluster.built().0.namespaces_with_new_routes(&objects),
+        ["bank".to_owned()].into()
+    );
+}

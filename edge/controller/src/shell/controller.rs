@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kube::Client;
+use kube::api::ListParams;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -13,13 +14,13 @@ use tombolo_daemon::supervise::{TaskError, TaskResult};
 use tombolo_edge_rules::{Builder, Document, Name};
 
 use super::QUEUE_MAX;
-use super::api::{self, REQUESTS_MAX};
+use super::api::{self, NOT_FOUND, REQUESTS_MAX};
 use crate::config::Config;
-use crate::kinds;
-use crate::objects::{Change, Id, Objects};
+use crate::kinds::{self, ISTIO_POLICIES, Kind, OWN_POLICIES};
+use crate::objects::{Change, Id, Object, Objects};
 use crate::served::Built;
 
-/// The delay after a Secret or ConfigMap could not be read.
+/// The delay after a Secret, a ConfigMap or policies could not be read.
 const FETCH_RETRY: Duration = Duration::from_secs(1);
 
 /// The objects, and what was built from their documents. None until all are known, so that no edge gets a part of its routes.
@@ -65,6 +66,7 @@ impl Controller {
                 continue;
             }
             if std::mem::take(&mut is_outdated) {
+                self.read_policies_of_new_routes().await;
                 self.build().await?;
             }
             self.published
@@ -72,6 +74,37 @@ impl Controller {
             self.is_ready.mark_ready();
         }
         Err("the watches have ended".into())
+    }
+
+    /// Reads the policies of the namespaces whose routes have changed. The watch of policies can lag behind that of routes, but a route must
+    /// not be sent without a policy that was stored before it.
+    async fn read_policies_of_new_routes(&mut self) {
+        let namespaces = match &*self.published.borrow() {
+            Some((before, _)) => self.objects.namespaces_with_new_routes(before),
+            None => return,
+        };
+
+        let mut lists = Vec::new();
+        for kind in OWN_POLICIES.into_iter().chain(ISTIO_POLICIES) {
+            if let Some(version) = self.objects.version(kind) {
+                lists.extend(
+                    namespaces
+                        .iter()
+                        .map(|namespace| (kind, version, namespace.clone())),
+                );
+            }
+        }
+
+        let reads: Vec<_> = lists
+            .into_iter()
+            .map(|(kind, version, namespace)| list(self.client.clone(), kind, version, namespace))
+            .collect();
+        let read: Vec<_> = stream::iter(reads).buffer_unordered(REQUESTS_MAX).collect().await;
+
+        for (id, object) in read.into_iter().flatten() {
+            self.objects
+                .apply(Change::Changed(id, Some(object.into())), &self.built.wanted);
+        }
     }
 
     /// Builds the Gateways, and again once the Secrets and ConfigMaps that they name are there.
@@ -106,6 +139,38 @@ impl Controller {
                 }
             }
         }
+    }
+}
+
+/// The present objects of `kind` in `namespace`. It tries until the API server answers.
+async fn list(
+    client: Client,
+    kind: &'static Kind,
+    version: &'static str,
+    namespace: String,
+) -> Vec<(Id, Object)> {
+    let api = api::of(&client, &Id::new(kind, &namespace, ""), version);
+
+    loop {
+        match api.list(&ListParams::default()).await {
+            Ok(all) => {
+                let values = all
+                    .into_iter()
+                    .filter_map(|object| serde_json::to_value(object).ok());
+                return values.map(|value| Object::read(kind, value)).collect();
+            }
+            Err(error) if api::code(&error) == Some(NOT_FOUND) => return Vec::new(),
+            Err(error) => {
+                let reason = api::reason(&error);
+                tracing::warn!(
+                    kind = kind.plural,
+                    namespace,
+                    reason,
+                    "cannot read policies; the Gateways stay as they are"
+                );
+            }
+        }
+        sleep(FETCH_RETRY).await;
     }
 }
 

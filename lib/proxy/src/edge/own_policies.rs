@@ -30,7 +30,7 @@ struct PolicyCache {
 impl OwnPolicies {
     /// Compiles those `objects` that can decide about a call to the edge.
     pub(super) fn new(mut objects: Vec<Object>, of_snapshot: Option<Arc<PolicySet>>) -> Self {
-        objects.retain(|object| object.name.kind.restricts_access() || object.is_for_edge());
+        objects.retain(|object| object.may_concern_edge());
 
         let key_sets = of_snapshot
             .as_deref()

@@ -201,6 +201,16 @@ fn a_route_never_serves_without_the_policy_that_it_names() {
 
     let seen = thread::scope(|scope| {
         let changing = scope.spawn(|| {
+            println!("without the filter, the route never serves before an earlier policy");
+            let plain = route.split_once("      filters:").expect("a filter").0;
+            for _ in 0..3 {
+                apply(cluster, &[policy.as_str(), plain].join("\n---\n"));
+                await_status(&address, "403");
+                kubectl("delete httproute/admin");
+                await_status(&address, "404");
+                kubectl("delete accesspolicy/admin");
+            }
+
             apply(cluster, route);
             await_status(&address, "500");
             apply(cluster, &policy);
