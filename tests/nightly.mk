@@ -35,7 +35,7 @@ GROUP.failover := timing late-writes scheduled-drills stories verdicts-seeds goo
 GROUP.standby := standby-drain standby-gitops standby-loss standby-price databases
 GROUP.links := network-seeds crowd capacity liveness soak gateways old-kernel
 GROUP.control-plane := discovery-seeds authorities kubernetes conformance-apart flat scale cilium outage recovery production
-GROUP.mesh := transparency protocol-suites egress-seeds istio mesh-suite-of-day sidecars applications access egress flagger integrations
+GROUP.mesh := transparency protocol-suites egress-seeds istio mesh-suite-of-day sidecars applications access same-callers egress flagger integrations
 GROUP.node-mode := node-agent node-mode $(addprefix node-mode-,failures clusters servers installation)
 GROUP.ingress := edge edge-conformance edge-scale
 GROUP.installation := installer gitops broker-chart platforms policies balancers own-dns rollouts walkthrough dist-test
@@ -327,7 +327,7 @@ cilium: control-planes ## Cilium's own service logic keeps a gateway that stops,
 	$(OWN_TESTS)
 
 .PHONY: upgrades
-upgrades: programs release $(PREVIOUS) ## The broker, members and sidecars of the previous release are upgraded under traffic, in real clusters; needs root
+upgrades: programs ipset release $(PREVIOUS) ## The broker, members and sidecars of the previous release are upgraded under traffic, in real clusters; needs root
 	TOMBOLO_EARLIER_BIN=$(PREVIOUS) $(RELEASED) $(OWN_TESTS)
 
 .PHONY: broker-chart
@@ -336,6 +336,10 @@ broker-chart: programs release $(PREVIOUS) ## The brokers' chart with Helm: inte
 
 .PHONY: access
 access: programs ## Access rules, their preview, the tap, costs and the dashboard in two real clusters; needs root
+	$(OWN_TESTS)
+
+.PHONY: same-callers
+same-callers: programs ipset ## Gateways serve exactly the calls that kube-router and sidecars allow directly; TOMBOLO_SEED chooses the policies; needs root
 	$(OWN_TESTS)
 
 .PHONY: flagger

@@ -30,8 +30,8 @@ pub(crate) use explain::{Explain, ExplainCommand, ExplainRequest};
 pub(crate) use get::{Get, GetCommand, NetworkPolicy, ResourceKind, Viewpoint};
 pub(crate) use grant::Grant;
 pub(crate) use kubernetes::{
-    BugReport, Capture, ExplainPod, Install, InstallBroker, InstallFlags, InstallPart, Kube, Meshed, Probe,
-    Upgrade, VerifyPod,
+    BugReport, Capture, ExplainPod, Install, InstallBroker, InstallFlags, InstallPart, Kube, KubeLocation,
+    Meshed, Probe, Upgrade, VerifyPod,
 };
 pub(crate) use membership::{Join, JoinKube, Leave, Token};
 pub(crate) use sample::Sample;

@@ -3,6 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod edge;
 pub(crate) mod files;
+pub(crate) mod network;
 pub(crate) mod preview;
 pub(crate) mod request;
 mod standard_input;

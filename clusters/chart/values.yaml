@@ -75,7 +75,7 @@ gateway:
   loadBalancerClass: ""
   # Who may connect, CIDRs; empty: everyone (mutual TLS decides).
   sourceRanges: []
-  # Who may use imports through the gateways, besides this cluster's pods: CIDRs of its nodes. Empty: everyone who can route to the gateways' pods.
+  # Who may use imports through the gateways, besides this cluster's pods, CIDRs; list its nodes too. Empty: only its pods and nodes.
   clientRanges: []
   # Only with NodePort; 0: the cluster chooses.
   nodePort: 0

@@ -23,7 +23,6 @@ use std::fmt;
 
 pub use documents::decode;
 pub use export::ExportManifest;
-pub use pod::PodManifest;
 pub use policy::PolicyManifest;
 pub use remembered::RememberedPolicies;
 pub use service::{DEFAULT_AFFINITY_SECONDS, DEFAULT_INTERNAL_TRAFFIC_POLICY, ServiceKind, ServiceManifest};

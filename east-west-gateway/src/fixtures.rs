@@ -81,6 +81,7 @@ pub(crate) fn view(id: &str, gateways: &[&str]) -> ClusterView {
         lease: Lease::Alive,
         labels: Default::default(),
         steering: Default::default(),
+        platform: None,
     }
 }
 

@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "broker",
         "keys",
         "local",
+        "network",
         "trust",
         "tunnel",
     ]

@@ -195,6 +195,12 @@ impl Config {
             services: services.into_iter().collect(),
             policies: true,
             cluster_services: false,
+            listeners: self
+                .section
+                .inbound
+                .iter()
+                .map(|inbound| inbound.listen)
+                .collect(),
         }
     }
 }

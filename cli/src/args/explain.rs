@@ -58,7 +58,7 @@ pub(crate) struct ExplainRequest {
     #[arg(long = "as", value_name = "NAMESPACE/ACCOUNT")]
     pub(crate) caller: Option<Caller>,
     /// The calling pod has no sidecar. No route applies, and only a gateway can name it
-    #[arg(long, conflicts_with_all = ["gateway", "labels"])]
+    #[arg(long, conflicts_with = "gateway")]
     pub(crate) without_sidecar: bool,
     /// A label of the calling pod, for example app=web; repeatable
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]

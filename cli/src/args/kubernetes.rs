@@ -214,6 +214,9 @@ pub(crate) struct Upgrade {
     /// Only show what would change, and in which order
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Do not ask, although the upgrade can refuse present callers
+    #[arg(long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) flags: InstallFlags,
     /// How long to wait for the pods

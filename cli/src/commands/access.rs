@@ -11,6 +11,7 @@ use tombolo_clusterset::mesh::calls::{Call, CallCount};
 use tombolo_clusterset::{Namespace, Snapshot};
 use tombolo_install::shell::workloads::{self, ServingPod};
 use tombolo_traffic::Kind;
+use tombolo_traffic::access::Source;
 use tombolo_traffic::mtls::Workload;
 use tombolo_traffic_api::{Object, Policies};
 
@@ -50,7 +51,7 @@ struct Item {
 }
 
 /// The pods of a cluster.
-enum Pods {
+pub(super) enum Pods {
     Local(Box<Snapshot>),
     Kubernetes(Vec<ServingPod>),
 }
@@ -134,7 +135,13 @@ async fn check(
     let answer = cluster.calls(namespace).await?;
     for (call, (calls, is_new)) in kinds_of(answer.calls) {
         previewed.checked += 1;
-        let Some(outcome) = outcome(&policies, &call, &pods.called(&call), &answer.trust_domain) else {
+        let Some(outcome) = outcome(
+            &policies,
+            &call,
+            Source::default(),
+            &pods.called(&call),
+            &answer.trust_domain,
+        ) else {
             continue;
         };
         previewed.items.push(Item {
@@ -176,7 +183,7 @@ fn kinds_of(rows: Vec<CallCount>) -> BTreeMap<Call, (u64, bool)> {
 
 impl Pods {
     /// The ports that can take `call`. If its pods are gone, only namespace and Service are known.
-    fn called(&self, call: &Call) -> Vec<Workload> {
+    pub(super) fn called(&self, call: &Call) -> Vec<Workload> {
         let Some(namespace) = call.namespace() else {
             return Vec::new();
         };

@@ -7,6 +7,7 @@ mod istio;
 mod label;
 mod manifests;
 mod mesh;
+mod network;
 mod policies;
 mod ports;
 mod reach;
@@ -161,6 +162,7 @@ pub(crate) async fn run_mesh(target: &GlobalOptions, args: Counted) -> Result<Ex
 
     // The owner of one namespace may not ask the pods of Tombolo.
     if args.namespace.is_none() {
+        network::check(target, &args.clusters, &mut findings).await;
         findings.record_check("status");
         findings
             .found

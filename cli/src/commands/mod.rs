@@ -15,6 +15,7 @@ mod completions;
 mod convert;
 mod counts;
 mod dashboard;
+mod denied_callers;
 mod drain;
 mod drill;
 mod explain;
@@ -96,11 +97,13 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             BrokerCommand::Backup { out } => broker_group::backup(&target, &out).await?,
             BrokerCommand::Credential {
                 config,
-                only_identity: false,
+                drills: false,
             } => kubernetes::credential::print_credential(&config)?,
-            BrokerCommand::Credential { config, .. } => kubernetes::credential::print_identity(&config)?,
-            BrokerCommand::FetchIdentity { kube, out } => {
-                kubernetes::credential::fetch_identity(&kube, &out).await?
+            BrokerCommand::Credential { config, .. } => {
+                kubernetes::credential::print_drill_identity(&config)?
+            }
+            BrokerCommand::StoreDrillIdentity { kube, out } => {
+                kubernetes::credential::store_drill_identity(&kube, &out).await?
             }
             BrokerCommand::Seed { from, to } => kubernetes::seed::wait(&from, &to).await?,
             BrokerCommand::Receive { config, bytes } => kubernetes::seed::receive(&config, bytes).await?,

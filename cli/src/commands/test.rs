@@ -185,12 +185,12 @@ impl World {
             // Only access rules for single clusters depend on it.
             (Self::Files(files), from) => {
                 let from = ClusterId::parse(from.unwrap_or("unknown"))?;
-                explained(None, Some(files), &from, &caller, &request)
+                explained(None, &[], Some(files), &from, &caller, &request)
             }
             (Self::Running { view, default_from }, from) => {
                 let from = from.or(default_from.as_ref().map(ClusterId::as_str));
                 let from = ClusterId::parse(from.context("`from` is missing: the calling cluster")?)?;
-                explained(Some(view), None, &from, &caller, &request)
+                explained(Some(view), &[], None, &from, &caller, &request)
             }
         }
     }

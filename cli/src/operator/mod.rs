@@ -13,6 +13,7 @@ pub(crate) mod known_brokers;
 pub(crate) mod lagging;
 pub(crate) mod listeners;
 pub(crate) mod local;
+pub(crate) mod networks;
 pub(crate) mod pods;
 mod records;
 pub(crate) mod settings;

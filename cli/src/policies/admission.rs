@@ -4,15 +4,17 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use tombolo_clusterset::model::endpoint::Protocol;
-use tombolo_clusterset::model::pods::PodAccount;
+use tombolo_clusterset::model::pods::{Labels, Pod, PodAccount};
 use tombolo_clusterset::model::snapshot::endpoints_use_mtls;
+use tombolo_clusterset::network::Caller as NetworkCaller;
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
-use tombolo_traffic::access::{self, Call, Decider, Denial, Identity, Peer, Preview, Unknown};
+use tombolo_traffic::access::{self, Call, Decider, Denial, Identity, Peer, Preview, Source, Unknown};
 use tombolo_traffic::mtls::{MtlsMode, Workload};
 use tombolo_traffic_api::Policies;
 
 use super::files::{Files, UNKNOWN_PORT};
 use super::in_snapshot;
+use super::network::{self, Member, Sample};
 use super::request::{Caller, FirstHop, RequestDescription};
 use super::verdict::{ExplainedBackend, ExplainedRequest};
 
@@ -26,6 +28,8 @@ pub(crate) struct AccessQuery<'a> {
     pub(crate) files: Option<&'a Files>,
     /// The clusters on this machine.
     pub(crate) snapshots: Vec<&'a Snapshot>,
+    /// The Kubernetes clusters among them.
+    pub(crate) members: &'a [Member],
     pub(crate) now_unix: u64,
 }
 
@@ -57,7 +61,7 @@ pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &AccessQuery<'
             .as_ref()
             .map(|cluster| format!(" in {cluster}"))
             .unwrap_or_default();
-        let sentence = match asked.at(backend) {
+        let sentence = match asked.in_network(backend).or_else(|| asked.at(backend)) {
             None => continue,
             Some(Obstacle::Asked(rule)) => {
                 format!("{}{place} asks an external authorizer ({rule})", backend.service)
@@ -100,6 +104,51 @@ pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &AccessQuery<'
 }
 
 impl AccessQuery<'_> {
+    /// The NetworkPolicy by which a gateway denies the call. Without labels, the caller is any pod of its account.
+    fn in_network(&self, backend: &ExplainedBackend) -> Option<Obstacle> {
+        let service = ServiceKey::parse(&backend.service).ok()?;
+        let exporter = network::find(self.members, &backend.cluster.as_ref()?.parse().ok()?)?;
+        let port = exporter
+            .snapshot
+            .exports
+            .get(&service)?
+            .spec
+            .port(Protocol::Tcp, backend.port)?;
+        if !self.passes_gateway(Some(&exporter.snapshot)) {
+            return None;
+        }
+
+        let importer = network::find(self.members, self.from).unwrap_or(exporter);
+        let nowhere = Ipv4Addr::UNSPECIFIED.into();
+        let described = PodAccount::new(self.caller.namespace.as_str(), &self.caller.account)
+            .ok()
+            .map(|account| Pod {
+                labels: Labels::new(&self.caller.labels),
+                ..Pod::new(account)
+            });
+
+        let caller = match described.filter(|_| !exporter.snapshot.is_machine_for_kubernetes(self.from)) {
+            None => NetworkCaller::unknown(nowhere),
+            Some(pod) => {
+                let running = importer.samples_of(&pod.account).first().copied();
+                let sample = running
+                    .filter(|_| self.caller.labels.is_empty())
+                    .unwrap_or(Sample {
+                        address: running.map_or(nowhere, |running| running.address),
+                        pod: &pod,
+                    });
+                importer.caller(sample, self.caller.first_hop == FirstHop::Sidecar, &service, port)
+            }
+        };
+
+        let denial = exporter.denial(self.from, &caller, &service, port)?;
+        Some(Obstacle::Denied(
+            403,
+            format!("NetworkPolicy/{}", denial.policy),
+            denial.to_string(),
+        ))
+    }
+
     fn at(&self, backend: &ExplainedBackend) -> Option<Obstacle> {
         let service = ServiceKey::parse(&backend.service).ok()?;
         let snapshot = self
@@ -216,7 +265,11 @@ impl AccessQuery<'_> {
         let (reason, object) = match policies.mtls(workload) {
             _ if self.caller.first_hop == FirstHop::Sidecar => return None,
             (MtlsMode::EndToEnd, Some(object)) => ("mTLS from pod to pod", object),
-            (MtlsMode::Strict, Some(object)) if !self.passes_gateway(snapshot) => ("mTLS", object),
+            (MtlsMode::Strict, Some(object))
+                if !policies.access(workload).invite_by_address(&self.peer(snapshot)) =>
+            {
+                ("mTLS", object)
+            }
             _ => return None,
         };
         Some(Obstacle::Denied(
@@ -256,7 +309,10 @@ impl AccessQuery<'_> {
             token,
         };
         let call = Call {
-            from: Ipv4Addr::UNSPECIFIED.into(),
+            from: Source {
+                is_machine: snapshot.is_some_and(|snapshot| snapshot.is_machine_for_kubernetes(self.from)),
+                ..Source::default()
+            },
             to: (Ipv4Addr::UNSPECIFIED, workload.port).into(),
             request: has_sidecar.then_some(self.request),
         };

@@ -80,6 +80,7 @@ impl EdgeQuery<'_> {
         explained.access = passage.notes;
         explained.conflicts.extend(gateway.problems.iter().cloned());
         let at_backends = AccessQuery {
+            members: &[],
             request,
             from: self.from,
             caller: &caller,
@@ -237,7 +238,7 @@ impl EdgeQuery<'_> {
             passage.caller.token = checked.map_err(invalid)?.claims;
         }
         let call = Call {
-            from: self.client.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+            from: self.client.unwrap_or(Ipv4Addr::UNSPECIFIED.into()).into(),
             to: (Ipv4Addr::UNSPECIFIED, request.port).into(),
             request: Some(request),
         };

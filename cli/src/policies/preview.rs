@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use tombolo_clusterset::ClusterId;
 use tombolo_clusterset::mesh::calls::Call;
-use tombolo_traffic::access::{self, Caller, Identity, Peer, Preview};
+use tombolo_clusterset::model::pods::PodAccount;
+use tombolo_traffic::access::{self, Caller, Identity, Peer, Preview, Source};
 use tombolo_traffic::mtls::{MtlsMode, Workload};
 use tombolo_traffic_api::Policies;
 
@@ -15,12 +17,15 @@ pub(crate) struct Denial {
     pub(crate) reason: String,
     /// The object that decides.
     pub(crate) rule: String,
+    /// Whether it depends on the address of the caller.
+    pub(crate) needs_address: bool,
 }
 
 /// The worst outcome of `call` at any of the `workloads` that it can reach. None if all allow it.
 pub(crate) fn outcome(
     policies: &Policies,
     call: &Call,
+    from: Source,
     workloads: &[Workload],
     trust_domain: &str,
 ) -> Option<Denial> {
@@ -36,23 +41,26 @@ pub(crate) fn outcome(
                 is_certain,
                 reason,
                 rule: rule.to_string(),
+                needs_address: false,
             })
         };
+        let rules = policies.access(workload);
         if let (MtlsMode::EndToEnd | MtlsMode::Strict, Some(object)) = policies.mtls(workload)
             && has_sidecar
-            && !call.mtls
+            && matches!(caller.peer, Peer::Nobody | Peer::Address(..))
+            && !rules.invite_by_address(&caller.peer)
         {
             return outcome(true, "the workload accepts only mTLS".to_owned(), object);
         }
-        let rules = policies.access(workload);
-        match access::preview(&rules, &caller, call.port, method) {
+        match access::preview(&rules, &caller, from, call.port, method) {
             Preview::Allowed => None,
             Preview::Denied(denial, decider) => outcome(true, denial.as_str().to_owned(), &decider),
-            Preview::Depends(decider, missing) => outcome(
-                false,
-                format!("it depends on what is not recorded: {}", missing.join(", ")),
-                &decider,
-            ),
+            Preview::Depends(decider, missing) => Some(Denial {
+                is_certain: false,
+                reason: format!("it depends on what is not recorded: {}", missing.join(", ")),
+                rule: decider.to_string(),
+                needs_address: missing.contains(&"address"),
+            }),
         }
     };
     workloads.iter().filter_map(at).max()
@@ -68,6 +76,24 @@ pub(crate) fn caller_text(caller: &str, by_address: Option<&str>) -> String {
             format!("{cluster}/ns/{namespace}/sa/{account} (by address)")
         }
         _ => caller.to_owned(),
+    }
+}
+
+/// The cluster of the caller, if it has an identity of the clusterset.
+pub(crate) fn cluster_of(call: &Call) -> Option<ClusterId> {
+    call.caller
+        .strip_prefix("cluster/")?
+        .split('/')
+        .next()?
+        .parse()
+        .ok()
+}
+
+/// The account of the caller, as its certificate or its gateway names it.
+pub(crate) fn account_of(call: &Call) -> Option<PodAccount> {
+    match call.caller.split('/').collect::<Vec<_>>()[..] {
+        ["cluster", _, "ns", namespace, "sa", account] => PodAccount::new(namespace, account).ok(),
+        _ => call.by_address.parse().ok(),
     }
 }
 
@@ -126,7 +152,7 @@ mod tests {
             (
                 "cluster/west/role/gateway",
                 "GET",
-                Some((true, "no rule allows the call")),
+                Some((true, "the workload accepts only mTLS")),
             ),
             (
                 "cluster/east/ns/pay/sa/api",
@@ -142,7 +168,7 @@ mod tests {
             (
                 "cluster/west/role/gateway shop/web",
                 "GET",
-                Some((true, "no rule allows the call")),
+                Some((true, "the workload accepts only mTLS")),
             ),
             ("10.0.0.7", "GET", Some((true, "the workload accepts only mTLS"))),
         ] {
@@ -159,7 +185,13 @@ mod tests {
                 rule: String::new(),
                 refused: false,
             };
-            let found = outcome(&policies, &call, std::slice::from_ref(&workload), "demo");
+            let found = outcome(
+                &policies,
+                &call,
+                Source::default(),
+                std::slice::from_ref(&workload),
+                "demo",
+            );
             assert_eq!(
                 found
                     .as_ref()

@@ -86,6 +86,9 @@ write_exports = false
 {{- with .Values.nodeNotices }}
 node_notices = {{ include "tombolo.tomlArray" . }}
 {{- end }}
+{{- with .Values.gateway.clientRanges }}
+client_ranges = {{ include "tombolo.tomlArray" . }}
+{{- end }}
 {{- if not .Values.dns.hook }}
 check_dns = false
 {{- end }}

@@ -39,6 +39,4 @@ spec:
     # The kubelet needs no rule, because a node always reaches its pods.
     - from:
         - namespaceSelector: {}
-{{- else if .Values.gateway.clientRanges }}
-{{- fail "gateway.clientRanges: it goes with networkPolicy: true alone" }}
 {{- end }}

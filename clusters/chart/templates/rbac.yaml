@@ -103,6 +103,20 @@ rules:
 - apiGroups:
   - networking.k8s.io
   resources:
+  - networkpolicies
+  verbs:
+  - list
+  - watch
+- apiGroups:
+  - cilium.io
+  resources:
+  - ciliumnodes
+  verbs:
+  - list
+  - watch
+- apiGroups:
+  - networking.k8s.io
+  resources:
   - servicecidrs
   verbs:
   - get
@@ -429,6 +443,24 @@ rules:
   - virtualservices
   - serviceentries
   - destinationrules
+  verbs:
+  - get
+  - list
+  - watch
+- apiGroups:
+  - mesh.tombolo.io
+  resources:
+  - accesspolicies
+  - trafficpolicies
+  verbs:
+  - get
+  - list
+  - watch
+- apiGroups:
+  - security.istio.io
+  resources:
+  - authorizationpolicies
+  - requestauthentications
   verbs:
   - get
   - list

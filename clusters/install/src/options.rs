@@ -257,13 +257,6 @@ impl InstallOptions {
         }
         let join_by_hash = join_by_hash(&join)?;
         let join = join_secret(join, &cluster)?;
-        if let (Some(range), false) = (gateway.client_ranges.first(), network_policy) {
-            return Err(invalid_choice(
-                "gateway.clientRanges",
-                range.clone(),
-                "it is only valid with networkPolicy: true",
-            ));
-        }
         if mesh.istio_kinds && !mesh.enabled {
             return Err(invalid_choice(
                 "mesh.istioKinds",
@@ -543,10 +536,6 @@ pub(crate) mod tests {
             (
                 "gateway: {clientRanges: [here]}",
                 "gateway.clientRanges is 'here'",
-            ),
-            (
-                "{networkPolicy: false, gateway: {clientRanges: [10.0.0.0/8]}}",
-                "gateway.clientRanges is '10.0.0.0/8'",
             ),
             ("gateway: {advertise: [host]}", "gateway.advertise is 'host'"),
             ("dns: {clusterIP: ten}", "dns.clusterIP is 'ten'"),

@@ -7,7 +7,7 @@ mod node_mode;
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
-pub use self::broker_chart::{BROKER_CHART, SCHEDULED_DRILLS};
+pub use self::broker_chart::BROKER_CHART;
 pub use self::edge::{EDGE, EDGE_INSTALLER};
 pub use self::node_mode::{NODE_MODE, NODE_MODE_INSTALLER, NODE_MODE_PRIORITY_CLASS};
 
@@ -109,7 +109,7 @@ pub const AGENT: &[Permission] = &[
         resources: &["pods"],
         names: &[],
         verbs: &["list", "watch"],
-        why: "reads the labels of pods, by which traffic policies select endpoints, and their claims",
+        why: "reads the labels of pods, by which policies select them, and their addresses and claims",
     },
     Permission {
         scope: Scope::Cluster,
@@ -126,6 +126,22 @@ pub const AGENT: &[Permission] = &[
         names: &[],
         verbs: &["list", "watch"],
         why: "keeps other clusters out of the slices of a Service that Prometheus scrapes",
+    },
+    Permission {
+        scope: Scope::Cluster,
+        group: "networking.k8s.io",
+        resources: &["networkpolicies"],
+        names: &[],
+        verbs: &["list", "watch"],
+        why: "lets the gateway apply them to the original caller",
+    },
+    Permission {
+        scope: Scope::Cluster,
+        group: "cilium.io",
+        resources: &["ciliumnodes"],
+        names: &[],
+        verbs: &["list", "watch"],
+        why: "reads the addresses from which Cilium's nodes call, so that the gateway admits them",
     },
     Permission {
         scope: Scope::Cluster,

@@ -36,6 +36,9 @@ const CLOCK_SKEW_WARN: Duration = Duration::from_secs(30);
 pub(crate) const ALLOW_NET_ADMIN: &str = "sidecars need the capability NET_ADMIN, so allow it for the container tombolo-rules, or join with --node-agent. On GKE \
     Autopilot, run `gcloud container clusters update NAME --workload-policies=allow-net-admin`";
 
+/// The name of the check for a change that can refuse a present caller. An upgrade asks before it goes on.
+pub const REFUSED_CALLERS: &str = "refused-callers";
+
 /// Result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -72,7 +75,8 @@ impl Finding {
         }
     }
 
-    pub(crate) fn warn(check: &'static str, detail: impl Into<String>, remedy: impl Into<String>) -> Self {
+    /// A finding that needs attention.
+    pub fn warn(check: &'static str, detail: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
             check,
             verdict: Verdict::Warn,

@@ -27,6 +27,7 @@ mod load_balancer;
 mod login;
 pub mod meshed;
 mod monitoring;
+pub mod network;
 pub mod node_agent;
 pub mod node_mode;
 pub mod outdated;

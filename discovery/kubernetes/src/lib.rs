@@ -4,7 +4,7 @@
 //!   (Tombolo's own objects), [`cache`] (objects that the watches delivered), [`desired`] (objects that should exist),
 //!   [`plan`] (writes that turn observed into desired), [`queue`] (work queue), [`reconciler`] (the state of one replica),
 //!   [`disks`] and [`scrapes`] (what limits the failover of a Service), [`notices`] (nodes that end soon), [`peers`] (nodes that have died), [`ports`] (gateway ports), [`pod_tokens`] (whom tokens belong to), [`leader`] (leader election), [`name_check`] (whether pods resolve names), [`rejoin`] (what to run when the certificate has expired),
-//!   [`node_mode`] (the pods of each node, and their tickets), [`scaling`] (replica floors), [`stored_state`] (what new replicas start from without a broker).
+//!   [`network`] (what gateways need for NetworkPolicies), [`node_mode`] (the pods of each node, and their tickets), [`scaling`] (replica floors), [`stored_state`] (what new replicas start from without a broker).
 //! - I/O: [`shell`].
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
 #![cfg_attr(
@@ -23,6 +23,7 @@ mod fixtures;
 pub mod leader;
 pub mod limit;
 pub mod name_check;
+pub mod network;
 pub mod node_mode;
 pub mod notices;
 pub mod objects;

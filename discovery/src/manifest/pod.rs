@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use tombolo_clusterset::model::name::excerpt;
-use tombolo_clusterset::model::pods::{AddressedPod, PodAccount};
+use tombolo_clusterset::model::pods::{AddressedPod, Pod, PodAccount};
 
 use super::documents::Document;
 use super::scalar::with_first_line;
@@ -14,9 +14,9 @@ use super::tree::Problem;
 /// A pod has one address for each IP family.
 const ADDRESSES_MAX: usize = 2;
 
-/// The parts of `spec` and `status` that say who has which address. Files and the API server share them.
+/// The parts of `spec` and `status` that say who has which address.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub struct PodManifest {
+struct PodManifest {
     spec: Option<Spec>,
     status: Option<Status>,
 }
@@ -58,10 +58,7 @@ struct Metadata {
 impl PodManifest {
     /// None if the pod has no address of its own. A pod in the host's network shares that of its node, and one that has ended still shows
     /// the address that it has released.
-    ///
-    /// # Errors
-    /// A sentence about an invalid name or address.
-    pub fn addressed(&self, namespace: &str, is_terminating: bool) -> Result<Option<AddressedPod>, String> {
+    fn addressed(&self, namespace: &str, is_terminating: bool) -> Result<Option<AddressedPod>, String> {
         let Some(status) = &self.status else {
             return Ok(None);
         };
@@ -96,10 +93,10 @@ impl PodManifest {
         }
         let account = spec.service_account_name.filter(|name| !name.is_empty());
         Ok(Some(AddressedPod {
-            account: Arc::new(PodAccount::new(
+            pod: Arc::new(Pod::new(PodAccount::new(
                 namespace,
                 account.as_deref().unwrap_or("default"),
-            )?),
+            )?)),
             addresses,
             is_terminating,
         }))
@@ -162,7 +159,7 @@ mod tests {
             let pods = manifests.pod_table();
             let found: Vec<_> = pods
                 .iter()
-                .map(|(address, pod)| format!("{address} {pod}"))
+                .map(|(address, pod)| format!("{address} {}", pod.account))
                 .collect();
             assert_eq!(found.join(", "), names, "{rest}");
             let reason = manifests.errors.first().map_or("", |error| &error.reason);

@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
-use tombolo_clusterset::model::pods::PodTable;
+use tombolo_clusterset::network::Network;
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;
@@ -103,7 +103,7 @@ pub async fn follow(
 async fn follow_and_store(
     directory: PathBuf,
     mut stored: PolicyFile,
-    pods: Option<watch::Sender<Option<PodTable>>>,
+    pods: Option<watch::Sender<Option<Network>>>,
     events: mpsc::Sender<PlatformEvent>,
     seams: Seams,
 ) {
@@ -124,7 +124,7 @@ async fn follow_and_store(
                 // A policy is stored before it applies.
                 stored.store(&mut manifests).await;
                 if let Some(pods) = &pods {
-                    pods.send_replace(Some(manifests.pod_table()));
+                    pods.send_replace(Some(Network::of_pods(manifests.pod_table())));
                 }
                 (Some(PlatformEvent::Manifests(manifests)), RESCAN)
             }

@@ -16,8 +16,8 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::uds::Socket;
 use tombolo_trust::{Role, SpiffeId, Subject};
 use tombolo_wire::local::{
-    Interest, LinkTable, POD_REQUEST_MAX, PodServer, RunningDrill, Sidecars, drill_stream, encode_snapshot,
-    incoming_uds, sends_traffic, snapshot_stream,
+    Interest, LinkTable, NetworkServer, POD_REQUEST_MAX, RunningDrill, Sidecars, drill_stream,
+    encode_snapshot, incoming_uds, sends_traffic, snapshot_stream,
 };
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
@@ -75,7 +75,7 @@ pub struct LocalServer {
     /// Takes requests for newer keys of token issuers.
     pub(super) keys: KeyServer,
     /// Serves the addresses of pods.
-    pub pods: PodServer,
+    pub pods: NetworkServer,
     /// Queue of `inspect` queries.
     pub questions: mpsc::Sender<Question>,
     /// The problems of this cluster.

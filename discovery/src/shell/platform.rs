@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::node_mode::{NodePods, PodReport};
 use tombolo_clusterset::model::places::BoundPlaces;
-use tombolo_clusterset::model::pods::PodTable;
+use tombolo_clusterset::network::Network;
 use tombolo_daemon::ready::Readiness;
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::shutdown::Shutdown;
@@ -78,6 +78,9 @@ pub struct PodIdentity {
 pub trait StateStore: Send + Sync + std::fmt::Debug {
     /// The stored state. None if there is no complete one.
     fn load(&self) -> BoxFuture<'_, Result<Option<StoredState>, String>>;
+
+    /// Only [`StoredState::members`]. None if there are none, or they are damaged.
+    fn load_members(&self) -> BoxFuture<'_, Result<Option<Vec<u8>>, String>>;
 
     /// Stores `state`, unless a newer one is stored: first its members, then its exports.
     fn store(&self, state: StoredState) -> BoxFuture<'_, Result<(), String>>;
@@ -173,8 +176,8 @@ pub struct Attachment {
     pub identity_changed: watch::Receiver<u64>,
     /// Addresses and ports on which the gateway beside this agent listens. Empty without a connection to it.
     pub gateway_listeners: watch::Receiver<Arc<BoundPlaces>>,
-    /// The pods by their address, for the gateway. None until the platform knows all of them.
-    pub pods: watch::Sender<Option<PodTable>>,
+    /// The pods and NetworkPolicies, for the gateway. None until the platform knows all of them.
+    pub pods: watch::Sender<Option<Network>>,
     /// Registers reasons why the platform is not ready.
     pub readiness: Readiness,
     /// All current problems of the cluster, for operators.

@@ -19,13 +19,13 @@ use tombolo_daemon::shutdown::Shutdown;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
 use tombolo_daemon::supervise::{Supervisor, TaskResult};
 use tombolo_wire::local::{
-    ClusterSite, FileLayout, LinksFeed, ListenersFeed, PodServer, Sidecars, VIEW_PATH,
+    ClusterSite, FileLayout, LinksFeed, ListenersFeed, NetworkServer, Sidecars, VIEW_PATH,
 };
 use tombolo_wire::v1;
 use tonic::transport::Channel;
 
 use super::advertised::report_unresolved;
-use super::agent::{Agent, Blockers, Files};
+use super::agent::{Agent, Blockers, Files, StoredLoads};
 use super::background::{
     check_lagging_leaves, collect_problems, renew_intermediate, renew_own_leaf, report_drills,
 };
@@ -33,7 +33,7 @@ use super::caller_reports::{self, CallerReporter};
 use super::directory::{Directory, POLICIES_FILE};
 use super::drain_reports::DrainReporter;
 use super::error::Error;
-use super::identity::{self, ClusterIdentity, Membership};
+use super::identity::{self, ClusterIdentity, MachineTie, Membership};
 use super::key_sets::{self, KEYS_FILE, KeyFetcher, KeyServer};
 use super::known_brokers::known_brokers;
 use super::local_server::{LocalServer, MAX_QUESTIONS, MAX_REPORTS};
@@ -41,7 +41,7 @@ use super::metrics::{ImportMetrics, Metrics};
 use super::platform::{Attachment, Leadership, MAX_PLATFORM_EVENTS, Platform, PodTokens, Source};
 use super::restore::{restore, restore_vips};
 use super::role_server::RoleServer;
-use super::state_store::{StateWriter, load_unless_a_broker_answers};
+use super::state_store::{StateWriter, load_after_restore, load_unless_a_broker_answers};
 use super::sync::{Session, TrustAck};
 use crate::addresses::Addresses;
 use crate::config::{Config, PlatformSection, Section};
@@ -170,7 +170,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     let local = LocalServer {
         drains: drains.clone(),
         keys,
-        pods: PodServer(pods),
+        pods: NetworkServer(pods),
         snapshots: snapshots.clone(),
         drill: drill.clone(),
         sidecars: sidecars.clone(),
@@ -275,7 +275,6 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
     tasks.essential("token-keys", until_drain(shutdown.clone(), fetcher.run()));
     let (states_sender, states) = watch::channel(None);
     let (store_problems_sender, store_problems) = watch::channel(Vec::new());
-    let (before_restore_sender, before_restore) = mpsc::channel(1);
     if let Some(store) = state_store.clone() {
         let writer = StateWriter {
             store,
@@ -283,7 +282,6 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
             states,
             snapshots,
             problems: store_problems_sender,
-            before_restore: before_restore_sender,
             seams: seams.clone(),
         };
         tasks.essential(
@@ -294,6 +292,7 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         drop(states);
     }
     let trust_domain = identity.trust_domain().to_string();
+    let earlier = load_after_restore(state_store.clone(), site.cluster.clone(), trust_domain.clone());
     let stored = load_unless_a_broker_answers(state_store, site.cluster.clone(), trust_domain);
     let (files, mut sources) = Files::start(
         &site.data_dir,
@@ -346,7 +345,6 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
         removed_brokers: removed_sender,
         advertised,
         lost_restrictions,
-        before_restore,
         trust_ack: trust_sender,
         incarnation: incarnation_sender,
         no_publisher: no_publisher_sender,
@@ -366,7 +364,10 @@ async fn serve(config: Config, source: Source, seams: Seams, requested: Shutdown
             from_broker,
             questions_queue,
             links,
-            stored,
+            StoredLoads {
+                without_brokers: stored,
+                after_restore: earlier,
+            },
             shutdown,
         ),
     );
@@ -405,6 +406,9 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
         has_health_path,
     } = config;
     let data_dir = site.data_dir.clone();
+    if section.directory().is_some() {
+        MachineTie::on_host(&data_dir).claim(&site.cluster)?;
+    }
     let identity = ClusterIdentity::load(&data_dir, &site.cluster, seams.clone())?;
     let identity = Arc::new(match &source {
         Source::Directory { .. } => identity,
@@ -453,6 +457,7 @@ async fn prepare(config: Config, source: Source, seams: &Seams) -> Result<StartS
     let local_first = section.local_first();
     let setup = Setup {
         site: site.clone(),
+        platform: section.platform.kind(),
         gateways: resolved.of(&gateways),
         denied,
         local_first,

@@ -148,7 +148,7 @@ async fn the_socket_of_a_role_issues_only_its_own_certificate() {
 
 #[tokio::test]
 async fn of_the_roles_only_the_gateway_gets_the_addresses_of_pods() {
-    use tombolo_wire::local::{AgentConnection, PodFeed};
+    use tombolo_wire::local::{AgentConnection, NetworkFeed};
     use tombolo_wire::v1::pod_addresses_client::PodAddressesClient;
 
     let broker = FakeBroker::start();
@@ -165,13 +165,14 @@ async fn of_the_roles_only_the_gateway_gets_the_addresses_of_pods() {
     std::fs::write(&file, pod).unwrap();
     site.start();
     let gateway = AgentConnection::local(&sockets.join("gateway/agent.sock"), Seams::host().network);
-    let feed = PodFeed::start(&gateway, Seams::host());
+    let feed = NetworkFeed::start(&gateway, None, None, Seams::host());
     let names = || {
+        let network = feed.receiver().borrow().clone().unwrap_or_default();
         Vec::from_iter(
-            feed.receiver()
-                .borrow()
+            network
+                .pods
                 .iter()
-                .map(|(address, pod)| format!("{address} {pod}")),
+                .map(|(address, pod)| format!("{address} {}", pod.account)),
         )
     };
     eventually("the pod is named", || names() == ["127.0.0.9 jobs/default"]).await;

@@ -1,6 +1,7 @@
 //! The metrics of the gateway. Labels are closed enums, or the names of clusters and services.
 
 mod calls;
+mod denials;
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use tombolo_tunnel::Traffic;
 use tombolo_wire::convert::LinkLoad;
 
 use self::calls::Calls;
+use self::denials::NetworkDenials;
 
 /// From a connection within the cluster to a flow that needed three attempts, in seconds.
 const OPEN_BUCKETS: [f64; 12] = [
@@ -107,6 +109,7 @@ type OpenSeconds = Family<DirectionLabels, Histogram, fn() -> Histogram>;
 pub(super) struct Metrics {
     calls: Calls,
     refusing: RefusingTargets,
+    network_denials: NetworkDenials,
     flows: Family<FlowLabels, Counter>,
     flows_open: Family<DirectionLabels, Gauge>,
     udp_flows: Family<FlowLabels, Counter>,
@@ -152,6 +155,7 @@ impl Metrics {
         Self {
             calls,
             refusing: RefusingTargets::register(registry),
+            network_denials: NetworkDenials::register(registry),
             open_seconds,
             flows: registry.add("flows", "TCP flows that ended, by outcome"),
             flows_open: registry.add("flows_open", "Open TCP flows"),
@@ -348,6 +352,10 @@ impl telemetry::Metrics for Metrics {
                     .inc_by(bytes);
             }
         }
+    }
+
+    fn denied_by_network(&self, service: &ServiceKey, why: telemetry::NetworkDenial<'_>) {
+        self.network_denials.count(service, why);
     }
 
     fn datagram_dropped(&self) {

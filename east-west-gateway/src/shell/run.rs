@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
+use tombolo_clusterset::network::Network;
 use tombolo_clusterset::peers::link::LinkProfile;
+use tombolo_daemon::ready::Blocker;
 use tombolo_daemon::startup::{ShutdownPhases, Startup};
-use tombolo_daemon::supervise::{SuperviseError, infallible};
+use tombolo_daemon::supervise::{SuperviseError, TaskResult, infallible};
 use tombolo_daemon::uds::UdsError;
 use tombolo_daemon::{Role, Seams, Shutdown};
 use tombolo_observability::{Observer, report};
@@ -23,7 +25,7 @@ use tombolo_tunnel::{
     TransportChoice,
 };
 use tombolo_wire::local::{
-    AgentConnection, ClusterSite, DrillFeed, FileLayout, Interest, PodFeed, SnapshotFeed,
+    AgentConnection, ClusterSite, DrillFeed, FileLayout, Interest, NetworkFeed, NetworkFile, SnapshotFeed,
 };
 use tracing::info;
 
@@ -92,7 +94,7 @@ pub enum Error {
 /// Serves until the drain of `shutdown` begins, then until all flows have ended or the time for draining is
 /// over.
 ///
-/// The gateway is ready once it has an identity, a snapshot and bound listeners. Peers do not matter for
+/// The gateway is ready once it has an identity, a snapshot, the pods and bound listeners. Peers do not matter for
 /// this. In Kubernetes it stays ready during the drain, because kube-proxy would otherwise cut its QUIC
 /// tunnels. A terminating pod gets no new ones.
 ///
@@ -118,8 +120,8 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let drain_time = section.drain_time();
 
     let mut startup = Startup::new("gateway", site.cluster.as_str());
-    let [has_identity, has_snapshot, is_listening] =
-        ["identity", "snapshot", "listening"].map(|name| startup.block(name));
+    let [has_identity, has_snapshot, has_pods, is_listening] =
+        ["identity", "snapshot", "pods", "listening"].map(|name| startup.block(name));
     let ours = startup.registry().sub_registry_with_prefix("tombolo_gateway");
     let metrics = Metrics::register(ours);
     register_workers(ours);
@@ -152,7 +154,8 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let agent = AgentConnection::local(&agent_socket, Arc::clone(&seams.network));
     let snapshots = follow_snapshots(&agent, &site, &layout, &seams).await;
     let drills = DrillFeed::start(&agent, seams.clone());
-    let pods = PodFeed::start(&agent, seams.clone());
+    let pods = follow_network(&agent, layout.network_file(&site, &seams), own_ports, &seams).await;
+    supervisor.companion("pods", mark_ready_with(pods.receiver(), has_pods));
 
     let identity = identity_config(&site, &agent, &snapshots);
     let identity = match LocalIdentity::start(identity, seams.clone(), shutdown.clone()).await {
@@ -308,6 +311,28 @@ async fn follow_snapshots(
     SnapshotFeed::start_with_file(agent, site.cluster.clone(), interest, file, seams.clone()).await
 }
 
+/// Outside Kubernetes there are no NetworkPolicies, so flows need not wait for the agent.
+async fn follow_network(
+    agent: &AgentConnection,
+    file: Option<NetworkFile>,
+    is_in_kubernetes: bool,
+    seams: &Seams,
+) -> NetworkFeed {
+    let stored = match &file {
+        Some(file) => file.load().await,
+        None => None,
+    };
+    let first = stored.or_else(|| (!is_in_kubernetes).then(Network::default));
+
+    NetworkFeed::start(agent, first, file, seams.clone())
+}
+
+async fn mark_ready_with(mut network: watch::Receiver<Option<Arc<Network>>>, blocker: Blocker) -> TaskResult {
+    network.wait_for(Option::is_some).await?;
+    blocker.mark_ready();
+    std::future::pending().await
+}
+
 fn identity_config(site: &ClusterSite, agent: &AgentConnection, snapshots: &SnapshotFeed) -> IdentityConfig {
     IdentityConfig {
         cluster: site.cluster.clone(),
@@ -358,7 +383,7 @@ async fn drain(
     endpoint: Endpoint,
     max_time: Duration,
     has_kube_proxy: bool,
-) -> tombolo_daemon::supervise::TaskResult {
+) -> TaskResult {
     context.shutdown.drain().await;
     let now = context.seams.clock.now();
     let process_ends = context.shutdown.deadline().unwrap_or(now);

@@ -12,11 +12,11 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::model::pods::PodTable;
+use tombolo_clusterset::network::Network;
 use tombolo_daemon::uds;
 use tombolo_trust::issue::LEAF_TTL;
 use tombolo_trust::{Intermediate, Serial, SpiffeId};
-use tombolo_wire::local::{Interest, PodServer, snapshot_changes, snapshot_events};
+use tombolo_wire::local::{Interest, NetworkServer, snapshot_changes, snapshot_events};
 use tombolo_wire::v1;
 use tombolo_wire::v1::agent_server::{Agent, AgentServer};
 use tombolo_wire::v1::pod_addresses_server::PodAddressesServer;
@@ -31,7 +31,7 @@ pub(crate) const UNANSWERED_DRILL: u64 = 66;
 pub(crate) struct TestAgent {
     pub(crate) snapshots: watch::Sender<Arc<Snapshot>>,
     pub(crate) drills: watch::Sender<v1::DrillsUpdate>,
-    pub(crate) pods: watch::Sender<Option<PodTable>>,
+    pub(crate) pods: watch::Sender<Option<Network>>,
     pub(crate) reports: mpsc::Receiver<v1::DrillReport>,
 }
 
@@ -58,10 +58,10 @@ pub(crate) async fn start(socket: &Path, intermediate: Intermediate, snapshot: S
         socket,
         |socket| async move { Some((socket.accept().await, socket)) },
     );
-    let (pods, table) = watch::channel(None);
+    let (pods, table) = watch::channel(Some(Network::default()));
     let server = tonic::transport::Server::builder()
         .add_service(AgentServer::new(served))
-        .add_service(PodAddressesServer::new(PodServer(table)));
+        .add_service(PodAddressesServer::new(NetworkServer(table)));
     tokio::spawn(async move { server.serve_with_incoming(connections).await });
     TestAgent {
         snapshots,

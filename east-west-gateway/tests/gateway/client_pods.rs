@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
+use tombolo_clusterset::model::pods::Pod;
 use tombolo_clusterset::model::snapshot::PolicyObject;
 use tombolo_gateway::Transport;
 
@@ -41,11 +42,11 @@ impl Clusters {
 
     fn add_pod(&self, host: u8, account: &str) {
         let address = self.world.address(host, 0).ip();
-        let account = Arc::new(account.parse().unwrap());
+        let pod = Arc::new(Pod::new(account.parse().unwrap()));
         self.sites[0]
             .agent
             .pods
-            .send_modify(|pods| drop(pods.get_or_insert_default().insert(address, account)));
+            .send_modify(|pods| drop(pods.get_or_insert_default().pods.insert(address, pod)));
     }
 
     fn set_rule(&self, action: &str, from: Value) {
@@ -89,7 +90,7 @@ impl Clusters {
     }
 }
 
-async fn ask_from(client: SocketAddr, address: SocketAddr) -> std::io::Result<String> {
+pub(crate) async fn ask_from(client: SocketAddr, address: SocketAddr) -> std::io::Result<String> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(client)?;
     ask_over(socket.connect(address).await?, "").await

@@ -134,6 +134,7 @@ async fn sidecars_reach_other_clusters_through_their_own_gateway() {
             client_hello: None,
             places: None,
             pod: Default::default(),
+            caller: None,
             cluster: Some("kind".parse().unwrap()),
         };
         let flow = tunnel.open(&header).await?;

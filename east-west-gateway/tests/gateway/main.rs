@@ -14,6 +14,7 @@ mod flows;
 mod http;
 mod lifecycle;
 mod members;
+mod network_policies;
 mod ports;
 mod requests;
 mod world;

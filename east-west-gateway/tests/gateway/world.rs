@@ -178,6 +178,7 @@ impl World {
             lease: Lease::Alive,
             labels: Default::default(),
             steering: Default::default(),
+            platform: None,
         });
         let exports = self
             .services

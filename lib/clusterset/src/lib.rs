@@ -11,6 +11,7 @@
 //! | [`balance`] | Which cluster and which pod get a call? |
 //! | [`peers`] | Can another cluster be used? |
 //! | [`mesh`] | What do sidecars, agents and the installer tell each other? |
+//! | [`network`] | Do NetworkPolicies allow a call through a gateway? Is its client of this cluster? |
 //! | [`model`] | What are exports, imports and snapshots? |
 #![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests fail by panicking"))]
@@ -26,6 +27,7 @@ pub mod fnv;
 pub mod listed;
 pub mod mesh;
 pub mod model;
+pub mod network;
 pub mod operations;
 pub mod peers;
 pub mod turns;

@@ -2,21 +2,22 @@
 //! for endpoints without a sidecar.
 
 use std::borrow::Cow;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::model::pods::PodAccount;
+use tombolo_clusterset::{ClusterId, ServiceKey};
 use tombolo_observability::calls::InboundCall;
 use tombolo_traffic::access::{
-    self, Denial, Identity, Peer, Rules, Verdict, decide, decide_after_authorizers,
+    self, Denial, Identity, Peer, Rules, Source, Verdict, decide, decide_after_authorizers,
 };
 use tombolo_traffic::token::Claims;
 use tombolo_trust::{Role, SpiffeId, Subject};
 
 use crate::callee::{PortId, UNKNOWN};
 use crate::codec::message::RequestHead;
+use crate::process::Process;
 use crate::telemetry::{DeniedCall, ErrorKind, FlowError, Telemetry};
 
 /// Why a call is denied.
@@ -63,6 +64,8 @@ pub(crate) struct Call<'c> {
     /// The claims of the request's token.
     pub(crate) token: Option<Arc<Claims>>,
     pub(crate) client: SocketAddr,
+    /// Where the original caller is. `client` may be a gateway.
+    pub(crate) source: Source,
     /// The endpoint.
     pub(crate) to: SocketAddr,
     /// The service port that leads to the endpoint.
@@ -100,7 +103,7 @@ impl Call<'_> {
 
     pub(crate) fn facts<'r>(&self, request: Option<&'r RequestHead>) -> access::Call<'r> {
         access::Call {
-            from: self.client.ip(),
+            from: self.source,
             to: self.to,
             request: request.map(|head| head as _),
         }
@@ -161,7 +164,7 @@ impl Call<'_> {
         self.telemetry.access_lines.write(now, line);
     }
 
-    fn fields(&self) -> (&str, std::net::IpAddr, &ServiceKey, u16) {
+    fn fields(&self) -> (&str, IpAddr, &ServiceKey, u16) {
         let (callee, port) = (self.service).map_or((&*UNKNOWN, self.to.port()), |id| (&id.service, id.port));
         (
             self.name.unwrap_or("without an identity"),
@@ -195,4 +198,20 @@ pub(crate) fn peer(id: &SpiffeId, is_forwarded: bool, pod: Option<&Arc<PodAccoun
         }),
         _ => Peer::Hidden,
     }
+}
+
+/// Where a caller of `cluster` is that has `address` there.
+pub(crate) fn source(process: &Process, cluster: Option<&ClusterId>, address: Option<IpAddr>) -> Source {
+    let mut source = Source {
+        address,
+        ..Source::default()
+    };
+
+    if let Some(cluster) = cluster.filter(|cluster| **cluster != process.cluster) {
+        let snapshot = process.snapshots.current();
+        let snapshot = snapshot.as_deref();
+        source.is_of_other_network = snapshot.is_none_or(|snapshot| !snapshot.shares_network(cluster));
+        source.is_machine = snapshot.is_some_and(|snapshot| snapshot.is_machine_for_kubernetes(cluster));
+    }
+    source
 }

@@ -237,7 +237,7 @@ impl Edge {
     #[must_use]
     pub fn listeners(self: &Arc<Self>) -> Listeners {
         let edge = Arc::clone(self);
-        let serve = move |client, address, target| {
+        let serve = move |client, address, _, target| {
             Arc::clone(&edge)
                 .serve(client, address, target)
                 .map(|()| None)

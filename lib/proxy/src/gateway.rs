@@ -2,13 +2,14 @@
 //! another cluster.
 //!
 //! ```text
-//! limit ─▶ detect ─┬─▶ other: route ─▶ pod of the client ─▶ access rules of the endpoints ─▶ connect ─▶ copy
+//! limit ─▶ detect ─┬─▶ other: route ─▶ NetworkPolicies ─▶ access rules of the endpoints ─▶ connect ─▶ copy
 //!                  └─▶ HTTP to a service with several exporters: `requests`
 //! ```
 //!
 //! [`remote_calls`] limits what flows from tunnels send to an export.
 
 mod endpoint_rules;
+mod network_rules;
 mod refusing_ports;
 mod remote_calls;
 mod requests;
@@ -28,12 +29,14 @@ use tombolo_clusterset::model::places::Target;
 use tombolo_clusterset::model::pod_name::PodName;
 use tombolo_clusterset::model::policy::balances_requests;
 use tombolo_clusterset::model::snapshot::{Scope, Snapshot};
+use tombolo_clusterset::network::Entry;
 use tombolo_daemon::connection_limit::ConnectionLimit;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::report::Report;
-use tombolo_tunnel::{ClientPod, FlowPath, IncomingFlow, Payload, Refusal, when_woken};
+use tombolo_tunnel::{FlowPath, IncomingFlow, Payload, Refusal, when_woken};
 
 use self::endpoint_rules::{EndpointRules, FlowCaller, Parties};
+use self::network_rules::Arrival;
 pub use self::refusing_ports::RefusingPort;
 use self::refusing_ports::RefusingPorts;
 use self::remote_calls::{CountingUnit, ReadFlow};
@@ -74,6 +77,7 @@ pub struct Gateway {
 struct Opening {
     target: Target,
     destination: Destination,
+    arrival: Arrival,
     /// Whether its peer may open it.
     admission: Result<(), FlowError>,
 }
@@ -131,14 +135,18 @@ impl Gateway {
     #[must_use]
     pub fn listeners(self: &Arc<Self>, own_last: bool) -> Listeners {
         let gateway = Arc::clone(self);
-        let serve = move |client, address, target| {
+        let serve = move |client: Client, address, port, target| {
             let destination = Destination::Import { own_last };
+            let protocol = client.protocol();
+            let arrival = Arrival::at_listener(address, Entry { protocol, port });
+
             (Arc::clone(&gateway).serve(
                 client,
                 address,
                 Box::new(Opening {
                     target,
                     destination,
+                    arrival,
                     admission: Ok(()),
                 }),
             ))
@@ -165,6 +173,7 @@ impl Gateway {
         };
         let address = header.client;
         let destination = relay.map_or(Destination::Export, Destination::Relay);
+        let arrival = Arrival::in_tunnel(&flow, &self.upstream.process);
 
         self.serve(
             Client::Tunnel(Box::new(flow)),
@@ -172,6 +181,7 @@ impl Gateway {
             Box::new(Opening {
                 target,
                 destination,
+                arrival,
                 admission,
             }),
         )
@@ -228,7 +238,7 @@ impl Gateway {
             record.until_connected = self.connecting.try_read().ok().map(Box::new);
         }
         record.has_exchanges = direction == Direction::Outbound && self.is_http(&id);
-        let mut caller = self.identify_caller(&client, address);
+        let mut caller = FlowCaller::of(&client, address);
 
         // Subscribed before the rules are asked, so that no change is missed.
         let changes = upstream.process.changes.subscribe();
@@ -240,8 +250,8 @@ impl Gateway {
             _ => None,
         };
 
-        // The target, and the flow's place within a cap. One box keeps the task small.
-        let mut kept = Box::new((opening.target.clone(), None));
+        // The target, the flow's place within a cap, and its arrival. One box keeps the task small.
+        let mut kept = Box::new((opening.target.clone(), None, opening.arrival.clone()));
         let has_kube_proxy = matches!(opening.destination, Destination::Import { own_last: true });
         let opened = Box::pin(async {
             match permit {
@@ -259,7 +269,7 @@ impl Gateway {
         });
         let opened = match opened.await {
             Ok(opened) => opened,
-            Err(error) => return self.end(record, Err(error), kept.0),
+            Err(error) => return self.end(record, Err(error), kept.0, &caller),
         };
         // The braces move the box, so that it is freed at the end of this statement.
         let (_permit, flow) = match *{ opened } {
@@ -274,6 +284,7 @@ impl Gateway {
                     connecting: Arc::clone(&self.connecting),
                     port: id.clone(),
                     client: address,
+                    arrival: kept.2,
                     has_kube_proxy,
                 };
                 let end = Box::pin(requests.serve(stream, version, &mut record)).await;
@@ -317,7 +328,7 @@ impl Gateway {
                 .lock()
                 .on_failure(&id, &error.detail, upstream.process.now());
         }
-        self.end(record, end, kept.0)
+        self.end(record, end, kept.0, &caller)
     }
 
     /// Detects whether the gateway balances the requests of `client`. If not, finds the route of its bytes.
@@ -438,18 +449,16 @@ impl Gateway {
         record: FlowRecord<'_>,
         end: Result<End, FlowError>,
         target: Target,
+        caller: &FlowCaller,
     ) -> Option<Box<RefusalProbe>> {
         let is_unserved =
             record.info.direction == Direction::Outbound && end.as_ref().is_err_and(|error| error.is_refusal);
-        let client = record.info.client;
         record.end(end);
 
         is_unserved.then(|| {
-            RefusalProbe::new(
-                &self.upstream,
-                Subject::Service(Scope::Clusterset, target),
-                client,
-            )
+            let subject = Subject::Service(Scope::Clusterset, target);
+            RefusalProbe::new(&self.upstream, subject, caller.address)
+                .for_client(caller.pod.clone(), caller.original.clone())
         })
     }
 
@@ -495,19 +504,6 @@ impl Gateway {
         id.protocol == Protocol::Tcp && found.is_some_and(|(_, port)| app_protocol(port) == AppProtocol::Http)
     }
 
-    fn identify_caller(&self, client: &Client, address: SocketAddr) -> FlowCaller {
-        let (source, pod) = match client {
-            Client::Tunnel(flow) => (
-                Some(Arc::new(flow.header().source.clone())),
-                flow.header().pod.clone(),
-            ),
-            Client::Connection(_) => (None, self.upstream.pods.find(address.ip())),
-            // No handshake shows that the sender of a datagram has its address.
-            Client::Datagrams(_) => (None, ClientPod::Unnamed),
-        };
-        FlowCaller { address, source, pod }
-    }
-
     /// The attempts that the rules allow.
     async fn allowed_attempts(
         &self,
@@ -519,7 +515,7 @@ impl Gateway {
         let (mut attempts, judged) = self.route(caller, id, &opening.target, &opening.destination)?;
 
         self.rules
-            .admit(&self.upstream, caller, id, &mut attempts)
+            .admit(&self.upstream, &opening.arrival, caller, id, &mut attempts)
             .await?;
         Ok((attempts, judged))
     }
@@ -581,6 +577,7 @@ fn new_route(client: &Client, caller: &FlowCaller, callee: Callee, attempts: Vec
     Box::new(Route {
         source: caller.source.clone(),
         pod: caller.pod.clone(),
+        caller: caller.original.clone(),
         version: matches!(client, Client::Tunnel(flow) if flow.header().is_http1).then_some(Version::Http1),
         payload: match client {
             Client::Tunnel(flow) => flow.header().payload,

@@ -16,6 +16,7 @@ mod policy;
 mod probe;
 mod requests;
 mod tolerance;
+mod unread;
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -33,6 +34,7 @@ use self::policy::{InboundPolicy, PolicyCache};
 pub use self::probe::Probe;
 use self::requests::Requests;
 pub use self::tolerance::Tolerance;
+use crate::admission::rate::Limiter;
 use crate::callee::{Callee, PortId};
 use crate::changes::Subscription;
 use crate::flow::detect::{self, Expectation, PATIENCE, Protocol, SILENCE};
@@ -43,7 +45,7 @@ use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, Record}
 use crate::transport::opening::Content;
 use crate::transport::reply::Incoming;
 use crate::upstream::port::Port;
-use crate::upstream::{Attempt, BackendConnection, Route, Upstream};
+use crate::upstream::{Attempt, BackendConnection, DialSource, Route, Upstream};
 
 /// Concurrent inbound connections of one application. Further connections are reset.
 const INBOUND_MAX: usize = 8_192;
@@ -67,8 +69,8 @@ pub struct Application {
     pub address: SocketAddr,
     /// Whether callers need mTLS even if no policy says so.
     pub is_strict: bool,
-    /// Whether the rules of the pod can give a connection to the application the address of its caller.
-    pub keeps_caller_address: bool,
+    /// The address from which the application gets its connections.
+    pub source: DialSource,
     /// The kubelet's probes. They get their status under every policy.
     pub probes: Vec<Probe>,
 }
@@ -84,6 +86,7 @@ pub struct Inbound {
     /// The application as a port without policies: its callers have applied them.
     port: Arc<Port>,
     policy: PolicyCache,
+    probe_allowance: Arc<Limiter>,
 }
 
 impl Inbound {
@@ -96,6 +99,7 @@ impl Inbound {
         Arc::new(Self {
             port: Arc::new(Port::without_policies(&id, process)),
             policy: PolicyCache::default(),
+            probe_allowance: unread::probe_allowance(),
             connections: ConnectionLimit::new(INBOUND_MAX, INBOUND_MAX),
             unidentified: ConnectionLimit::new(UNIDENTIFIED_MAX, UNIDENTIFIED_PER_SOURCE),
             application,
@@ -136,8 +140,7 @@ impl Inbound {
                 record.info.authenticated = true;
                 (stream, early) = Box::pin(self.reply(incoming, &caller, client)).await?;
                 if let Some(announced) = caller.announced.take() {
-                    (stream, caller) =
-                        Box::pin(Caller::of_nested_handshake(process, stream, announced)).await?;
+                    (stream, caller) = Box::pin(caller.accept_nested(process, stream, announced)).await?;
                 }
                 if caller.content == Content::Streams {
                     drop(early);
@@ -190,6 +193,9 @@ impl Inbound {
         {
             let silence = if self.application.probes.iter().any(Probe::is_grpc) {
                 probe::PATIENCE
+            } else if self.policy().is_some_and(|policy| policy.has_rate_limits()) {
+                // A TCP probe must close before a server's greeting lets it count.
+                PATIENCE
             } else {
                 SILENCE
             };
@@ -292,6 +298,13 @@ impl Inbound {
             },
         };
 
+        if protocol == Protocol::Other {
+            stream = match Box::pin(self.limit_unread(stream, caller, client)).await? {
+                Continue(stream) => stream,
+                Break(end) => return Ok(Break(end)),
+            };
+        }
+
         let connected = match early {
             Some(connected) => Ok(*connected),
             None => Box::pin(self.connect(client)).await,
@@ -315,6 +328,11 @@ impl Inbound {
             if detected != Protocol::Other {
                 return Ok(Continue((stream, detected)));
             }
+
+            stream = match Box::pin(self.limit_unread(stream, caller, client)).await? {
+                Continue(stream) => stream,
+                Break(end) => return Ok(Break(end)),
+            };
         }
 
         let endpoint = connected.attempt.labels(&process.cluster);
@@ -416,7 +434,10 @@ impl Inbound {
     fn attempt(&self, client: SocketAddr) -> Attempt {
         Attempt::Application {
             address: self.application.address,
-            caller: self.application.keeps_caller_address.then_some(client.ip()),
+            caller: self
+                .application
+                .source
+                .address(client.ip(), self.application.address),
         }
     }
 

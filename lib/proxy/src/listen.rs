@@ -18,9 +18,10 @@ use crate::flow::Client;
 use crate::process::Process;
 use crate::upstream::RefusalProbe;
 
-/// Serves the flow of a client at this address to an import. It returns a probe if the target may refuse all clients.
-pub(crate) type Serve =
-    Arc<dyn Fn(Client, SocketAddr, Target) -> BoxFuture<'static, Option<Box<RefusalProbe>>> + Send + Sync>;
+/// Serves the flow of a client at this address, through the listener with this port, to an import. It returns a probe if the target may refuse all clients.
+pub(crate) type Serve = Arc<
+    dyn Fn(Client, SocketAddr, u16, Target) -> BoxFuture<'static, Option<Box<RefusalProbe>>> + Send + Sync,
+>;
 
 /// Accepts connections until `stop` resolves, and runs what `serve` returns for each in its own task. A
 /// connection is reset when it is dropped, until its flow has ended.

@@ -399,7 +399,7 @@ impl Outbound {
     #[must_use]
     pub fn listeners(self: &Arc<Self>) -> Listeners {
         let outbound = Arc::clone(self);
-        let serve = move |client, address, target| {
+        let serve = move |client, address, _, target| {
             let destination = Destination::Service(Scope::Clusterset, target);
             Arc::clone(&outbound)
                 .serve_client(client, address, destination)

@@ -31,7 +31,7 @@ pub(crate) use self::exchanges::is_half_close;
 pub(crate) use self::flow::FlowRecord;
 use self::ledger::Ledger;
 pub(crate) use self::ledger::{DrainedCluster, JudgedCall, JudgedService};
-pub use self::metrics::{Bytes, DeniedCall, Direction, FlowInfo, Metrics};
+pub use self::metrics::{Bytes, DeniedCall, Direction, FlowInfo, Metrics, NetworkDenial};
 pub(crate) use self::public::PublicCalls;
 pub(crate) use self::record::{Admission, EndpointLabels, Record};
 pub use self::refusing::RefusingTargets;

@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
-use tombolo_clusterset::model::pods::PodTable;
+use tombolo_clusterset::network::Network;
 use tombolo_clusterset::{ClusterId, Link, Locality};
 use tombolo_daemon::log_limit::LogLimit;
 use tombolo_daemon::{Seams, Shutdown};
@@ -48,7 +48,7 @@ use tombolo_wire::local::{AgentConnection, RunningDrill, SnapshotFeed};
 use self::client_pods::ClientPods;
 use self::connect::Connector;
 pub(crate) use self::connect::{Backend, BackendConnection, DatagramBackend};
-pub use self::connect::{OwnConnections, Tunnels, can_keep_caller_address};
+pub use self::connect::{DialSource, OwnConnections, Tunnels};
 use self::dead_hosts::DeadHosts;
 use self::external::External;
 pub(crate) use self::external::server_peer;
@@ -100,8 +100,8 @@ pub struct Settings {
     pub snapshots: SnapshotFeed,
     /// The links to other clusters.
     pub links: watch::Receiver<Arc<Links>>,
-    /// The pods of this cluster by their address. None in a sidecar.
-    pub pods: Option<watch::Receiver<PodTable>>,
+    /// The pods and NetworkPolicies of this cluster, once they are known. None in a sidecar.
+    pub pods: Option<watch::Receiver<Option<Arc<Network>>>>,
     /// The tunnels to other clusters.
     pub tunnels: Arc<dyn Tunnels>,
     /// Connections that this process opens, where it must recognise them.

@@ -16,12 +16,13 @@ mod prefilter;
 mod preview;
 mod rule;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 pub use self::authorizer::{Authorizer, HttpCheck};
 use self::call::Facts;
-pub use self::call::{Call, Caller, Identity, Peer, Unknown};
+pub use self::call::{Call, Caller, Identity, Peer, Source, Unknown};
 pub use self::condition::{Condition, On, Workload as WorkloadMatch};
 pub use self::path::PathPattern;
 pub use self::pattern::Pattern;
@@ -48,6 +49,8 @@ pub struct Rules {
     denying: Vec<WorkloadPolicy>,
     allowing: Vec<WorkloadPolicy>,
     auditing: Vec<WorkloadPolicy>,
+    /// The headers that only authorizers may write.
+    reserved_headers: BTreeSet<String>,
     /// What the rules would be with those that are only tried out. None: there are none.
     trial: Option<Box<Self>>,
 }
@@ -186,8 +189,11 @@ impl Rules {
         };
         let (asking, undefined): (Vec<_>, Vec<_>) =
             with(Action::Ask).partition(|one| one.policy.authorizer.is_some());
+        let reserved = applied.iter().flat_map(|one| &one.policy.reserved_headers);
+
         Self {
             asking,
+            reserved_headers: reserved.cloned().collect(),
             denying: undefined.into_iter().chain(with(Action::Deny)).collect(),
             allowing: with(Action::Allow).collect(),
             auditing: with(Action::Audit).collect(),
@@ -220,10 +226,27 @@ impl Rules {
             || self.trial().is_some_and(Self::accept_addresses)
     }
 
+    /// Whether a rule that allows calls has `proof: Address`, and names the pod that a gateway has found for `peer`.
+    #[must_use]
+    pub fn invite_by_address(&self, peer: &Peer) -> bool {
+        let Peer::Address(cluster, pod) = peer else {
+            return false;
+        };
+
+        let mut rules = self.allowing.iter().flat_map(|applied| &applied.policy.rules);
+        rules.any(|rule| rule.invites_by_address(cluster, pod))
+    }
+
     /// The external authorizers that must allow the call. [`decide_after_authorizers`] judges it then.
     #[must_use]
     pub fn authorizers(&self, caller: &Caller, call: Call<'_>) -> Vec<(Decider<'_>, &Authorizer)> {
         self.asked(&Facts::new(caller, call)).collect()
+    }
+
+    /// The headers that only authorizers may write, in lower case. A client's own must not reach the application on any path.
+    #[must_use]
+    pub fn reserved_headers(&self) -> &BTreeSet<String> {
+        &self.reserved_headers
     }
 
     fn asked<'r>(&'r self, facts: &Facts<'_>) -> impl Iterator<Item = (Decider<'r>, &'r Authorizer)> {

@@ -63,7 +63,7 @@ impl Workload {
             let own = service.clusters.get(&snapshot.cluster)?;
             Some((&service.key, &own.slices))
         });
-        // Sidecars outside Kubernetes know the exported services alone.
+        // Gateways know the exported services alone.
         let exports = snapshot.exports.values();
         let exports = exports.map(|export| (&export.key, &export.slices));
         let of_namespace = exports

@@ -115,6 +115,7 @@ async fn main() -> Fallible<()> {
         client_hello: None,
         places: None,
         pod: Default::default(),
+        caller: None,
         cluster: None,
     };
 

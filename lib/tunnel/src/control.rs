@@ -87,6 +87,8 @@ pub struct Hello {
     pub reset_after: Duration,
     /// Whether the side makes and checks [promises](crate::promise).
     pub promises: bool,
+    /// Whether the side reads the caller in the header of a flow.
+    pub reads_callers: bool,
 }
 
 /// What the caller has to do.
@@ -201,6 +203,7 @@ impl Control {
             replica: own.replica,
             reset_after_ms: milliseconds(own.reset_after),
             promises: own.promises,
+            reads_callers: own.reads_callers,
         };
 
         let control = Self {
@@ -291,6 +294,7 @@ impl Control {
                 replica: hello.replica,
                 reset_after: Duration::from_millis(hello.reset_after_ms),
                 promises: hello.promises,
+                reads_callers: hello.reads_callers,
             },
         })
     }
@@ -347,6 +351,7 @@ mod tests {
             replica: 7,
             reset_after: Duration::from_secs(5),
             promises: true,
+            reads_callers: true,
         }
     }
 
@@ -377,6 +382,7 @@ mod tests {
             replica: 7,
             reset_after_ms: 5_000,
             promises: true,
+            reads_callers: true,
         };
         type Break = fn(&mut v1::Hello);
         let table: [(Break, &str); 5] = [

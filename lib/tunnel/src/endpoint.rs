@@ -406,6 +406,7 @@ impl Inner {
                 replica: seams.entropy.rng().random_range(1..=u64::MAX),
                 reset_after,
                 promises: true,
+                reads_callers: true,
             },
             stops_at: Arc::default(),
             limits,

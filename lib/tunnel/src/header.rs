@@ -7,13 +7,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::pods::PodAccount;
+use tombolo_clusterset::network::Caller;
 use tombolo_clusterset::{ClusterId, Label, ServiceKey};
 use tombolo_trust::{Role, SpiffeId, Subject};
 use tombolo_wire::{convert, v1};
 
-/// Longest encoded header, bytes. A ClientHello needs 1.5 KiB, and the other fields stay below 1 KiB. A
-/// longer frame is refused without reading it.
-pub const HEADER_MAX: usize = 4 * 1024;
+/// Longest encoded header, bytes. The caller takes up to 25 KiB, a ClientHello 1.5 KiB, and the other fields
+/// stay below 2 KiB. A longer frame is refused without reading it.
+pub const HEADER_MAX: usize = 32 * 1024;
 
 /// Most [`FlowHeader::places`] in a header. They take up to 1 KiB. Further ones are left out, which only causes fewer resets.
 const PLACES_MAX: usize = 16;
@@ -47,6 +48,8 @@ pub struct FlowHeader {
     pub client_hello: Option<Bytes>,
     /// The pod at the address of the client, if a gateway speaks for a client without a sidecar.
     pub pod: ClientPod,
+    /// Whom NetworkPolicies must allow. Only a gateway is believed.
+    pub caller: Option<Arc<Caller>>,
 }
 
 /// What the opener of a TCP flow knows about its payload.
@@ -199,6 +202,7 @@ impl FlowHeader {
             client_hello: self.client_hello.clone().unwrap_or_default(),
             cluster: self.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
             places: places.take(PLACES_MAX).map(ToString::to_string).collect(),
+            caller: self.caller.as_deref().map(Into::into),
             window: 0,
             promise_until_ms: None,
         }
@@ -255,8 +259,12 @@ impl FlowHeader {
             pod => pod,
         };
 
+        let caller = wire.caller.as_ref().map(Caller::try_from).transpose();
+        let caller = caller.map_err(|error| field("caller", error))?;
+
         Ok(Self {
             pod,
+            caller: caller.map(Arc::new),
             service,
             port,
             protocol,
@@ -306,6 +314,7 @@ mod tests {
             payload: Payload::Http1,
             client_hello: Some(Bytes::from_static(b"hello")),
             pod: ClientPod::Unnamed,
+            caller: Some(Arc::new(Caller::unknown([10, 0, 0, 7].into()))),
             cluster: Some(ClusterId::parse("east").unwrap()),
             places: Some([ClusterId::parse("east").unwrap()].into()),
         }

@@ -152,6 +152,9 @@ fn a_policy_can_require_mtls(shop: &Shop) {
     wait_for(200, listener(&shop.clusterset, AKS, "front"), "/", &[]);
     let plain = curl("127.12.1.30:8095".parse().expect("an address"), "/", &[]);
     assert_answer(&plain, 403, "accepts only mTLS");
+
+    let through_gateways = curl(imported(&shop.clusterset, AKS, "front"), "/", &[]);
+    assert_answer(&through_gateways, 403, "accepts only mTLS");
 }
 
 /// The header with a token for `subject`.

@@ -10,12 +10,14 @@ use tombolo_traffic_api::Policies;
 
 use crate::args::{ExplainRequest, GlobalOptions};
 use crate::operator::local::ObservedCluster;
+use crate::operator::networks;
 use crate::operator::view::{View, now_unix_ms};
 use crate::output::{print, warn};
 use crate::policies::admission::{AccessQuery, add_access};
 use crate::policies::edge::EdgeQuery;
 use crate::policies::files::Files;
 use crate::policies::in_snapshot;
+use crate::policies::network::Member;
 use crate::policies::request::{Caller, FirstHop, RequestDescription};
 use crate::policies::verdict::{EndpointView, ExplainedRequest, explain, text, text_of};
 
@@ -97,7 +99,16 @@ pub(crate) async fn run(target: &GlobalOptions, args: ExplainRequest) -> Result<
         }
         view => Some(view?),
     };
-    let explained = explained(view.as_ref(), files.as_ref(), &from, &caller, &request)?;
+    let members = match &view {
+        Some(view) => networks::members(view, &args.clusters)
+            .await
+            .unwrap_or_else(|error| {
+                warn(&format!("NetworkPolicies are left out: {error:#}"));
+                Vec::new()
+            }),
+        None => Vec::new(),
+    };
+    let explained = explained(view.as_ref(), &members, files.as_ref(), &from, &caller, &request)?;
     if let Some(entry) = logged.filter(|entry| entry.direction == "outbound") {
         let now = explained
             .decided_by
@@ -132,6 +143,7 @@ fn at_edge(gateway: &ServiceKey, args: ExplainRequest) -> Result<ExplainedReques
 /// What happens to the request of a caller in a cluster. `files` count instead of the policies of the clusters.
 pub(crate) fn explained(
     view: Option<&View>,
+    members: &[Member],
     files: Option<&Files>,
     from: &ClusterId,
     caller: &Caller,
@@ -165,6 +177,7 @@ pub(crate) fn explained(
             caller,
             files,
             snapshots,
+            members,
             now_unix: now_unix_ms() / 1_000,
         },
     );

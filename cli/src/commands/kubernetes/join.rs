@@ -18,9 +18,9 @@ use tombolo_install::shell::upgrade::installed_release;
 use tombolo_trust::JoinToken;
 
 use super::options::surveyed_layers;
-use super::outdated::replace_release;
+use super::outdated::{Consent, Replacement, replace_release};
 use super::progress::ProgressLines;
-use crate::args::{GlobalOptions, JoinKube};
+use crate::args::{GlobalOptions, JoinKube, KubeLocation};
 use crate::operator::view::View;
 use crate::output::{print, warn};
 
@@ -124,7 +124,7 @@ pub(crate) async fn run(
         dry_run: kube.wait.dry_run,
         within: kube.wait.timeout,
     };
-    let outcome = install(target, &cluster, &survey, &request).await;
+    let outcome = install(target, &cluster, &survey, &request, &kube.location).await;
     finish(target, &cluster, &request, outcome)
 }
 
@@ -134,13 +134,26 @@ async fn install(
     cluster: &Cluster,
     survey: &Survey,
     request: &JoinRequest,
+    location: &KubeLocation,
 ) -> Result<JoinReport, Error> {
     if survey.stored_options.is_some()
         && survey.foreign.is_none()
         && let Some(from) = installed_release(cluster, request.options.namespace.as_str()).await?
         && from.is_of_earlier_series()
     {
-        return replace_release(target, cluster, survey, request, from).await;
+        let consent = Consent::Missing;
+        return replace_release(
+            target,
+            cluster,
+            survey,
+            request,
+            Replacement {
+                from,
+                location,
+                consent,
+            },
+        )
+        .await;
     }
 
     let mut progress = ProgressLines {

@@ -12,13 +12,13 @@ use tombolo_install::shell::upgrade::upgradable;
 
 use super::join::finish;
 use super::options::installed_layers;
-use super::outdated::replace_release;
+use super::outdated::{Consent, Replacement, replace_release};
 use crate::args::{GlobalOptions, Upgrade};
 use crate::output::eprint_line;
 
 pub(crate) async fn run(target: &GlobalOptions, args: Upgrade) -> Result<ExitCode> {
     let cluster = Cluster::connect(&args.kube.context, args.kube.location.kubeconfig.as_deref()).await?;
-    let namespace = args.kube.location.namespace;
+    let namespace = args.kube.location.namespace.clone();
     let installed = upgradable(&cluster, namespace.as_str()).await?;
     let survey = Survey::collect(&cluster, namespace.as_str()).await?;
     let layers = installed_layers(&installed.values, &args.flags, survey.platform)?;
@@ -39,6 +39,11 @@ pub(crate) async fn run(target: &GlobalOptions, args: Upgrade) -> Result<ExitCod
         "  2. this cluster: CRDs, permissions, configuration, then the pods; each new pod is ready before an old one stops",
     );
 
-    let outcome = replace_release(target, &cluster, &survey, &request, installed.from).await;
+    let replacement = Replacement {
+        from: installed.from,
+        location: &args.kube.location,
+        consent: if args.yes { Consent::Given } else { Consent::Asked },
+    };
+    let outcome = replace_release(target, &cluster, &survey, &request, replacement).await;
     finish(target, &cluster, &request, outcome)
 }

@@ -59,7 +59,8 @@ pub fn explain(
     let needed = needed.chain(is_edge.then_some((&controller, EDGE_PORT)));
 
     let mut warnings = Vec::new();
-    for (_, port) in needed.filter(|(server, port)| block_server(&selecting, server, *port)) {
+    let namespaces = [&pod.namespace, &mesh.system_namespace];
+    for (_, port) in needed.filter(|(server, port)| block_server(&selecting, namespaces, server, *port)) {
         warnings.push(format!(
             "the NetworkPolicies deny egress to port {} of the pods in namespace {}, {}; allow it",
             port.number, mesh.system_namespace, port.purpose

@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use ipnet::IpNet;
-use k8s_openapi::api::networking::v1::{
-    IPBlock, NetworkPolicy, NetworkPolicyEgressRule, NetworkPolicyPeer, NetworkPolicyPort,
-};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kube::core::{Selector, SelectorExt};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::ResourceExt;
+use tombolo_clusterset::Namespace;
 use tombolo_clusterset::mesh::{GATEWAY_PORT, MESH_PORT};
+use tombolo_clusterset::model::endpoint::Protocol;
+use tombolo_clusterset::model::pods::{self, NamedPort};
+use tombolo_clusterset::network::{Party, PodPort};
+use tombolo_kubernetes::network::policy as read;
 
 /// A TCP port of Tombolo's pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,9 +87,9 @@ pub struct SelectingPolicy {
 impl From<&NetworkPolicy> for SelectingPolicy {
     fn from(policy: &NetworkPolicy) -> Self {
         Self {
-            name: policy.metadata.name.clone().unwrap_or_default(),
-            ingress: limits(policy, "Ingress"),
-            egress: limits(policy, "Egress"),
+            name: policy.name_any(),
+            ingress: read(policy).ingress.is_some(),
+            egress: read(policy).egress.is_some(),
         }
     }
 }
@@ -97,79 +97,39 @@ impl From<&NetworkPolicy> for SelectingPolicy {
 /// Whether `policy` of the pod's namespace selects a pod with `labels`.
 #[must_use]
 pub fn selects(policy: &NetworkPolicy, labels: &Labels) -> bool {
-    let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
-    selector.is_none_or(|selector| matches(selector, labels))
+    read(policy).pods.matches(&pods::Labels::new(labels))
 }
 
-/// Whether `policies`, which all select a pod, keep it from reaching `port` of `server`. A connection is allowed if one rule of
-/// any policy allows it.
+/// Whether `policies`, which all select a pod in `namespace`, keep it from reaching `port` of `server` in `system`. A connection is
+/// allowed if one rule of any policy allows it.
 #[must_use]
-pub fn block_server(policies: &[&NetworkPolicy], server: &MeshServer, port: ServerPort) -> bool {
-    let mut limiting = policies
-        .iter()
-        .filter(|policy| limits(policy, "Egress"))
-        .peekable();
-    let allows = |policy: &&NetworkPolicy| {
-        let rules = policy.spec.iter().flat_map(|spec| spec.egress.iter().flatten());
-        rules.into_iter().any(|rule| allows_server(rule, server, port))
+pub fn block_server(
+    policies: &[&NetworkPolicy],
+    [namespace, system]: [&Namespace; 2],
+    server: &MeshServer,
+    port: ServerPort,
+) -> bool {
+    let party = Party {
+        namespace: Some((system, pods::Labels::new(&server.namespace_labels))),
+        labels: Some(&pods::Labels::new(&server.pod_labels)),
+        is_in_block: &|block| server.ips.is_empty() || server.ips.iter().any(|ip| block.contains(*ip)),
     };
-    limiting.peek().is_some() && !limiting.any(allows)
-}
-
-/// Whether the policy is for this direction. Without types, it is for ingress, and for egress if it has such rules.
-fn limits(policy: &NetworkPolicy, direction: &str) -> bool {
-    let Some(spec) = &policy.spec else {
-        return direction == "Ingress";
+    let port = PodPort {
+        protocol: Protocol::Tcp,
+        number: port.number,
+        names: &[NamedPort {
+            name: port.name.into(),
+            protocol: Protocol::Tcp,
+            number: port.number,
+        }],
     };
-    match &spec.policy_types {
-        Some(types) => types.iter().any(|own| own == direction),
-        None => direction == "Ingress" || spec.egress.as_ref().is_some_and(|rules| !rules.is_empty()),
-    }
-}
 
-/// An empty list allows everything.
-fn allows_server(rule: &NetworkPolicyEgressRule, server: &MeshServer, needed: ServerPort) -> bool {
-    let ports = rule.ports.as_deref().unwrap_or_default();
-    let peers = rule.to.as_deref().unwrap_or_default();
-    (ports.is_empty() || ports.iter().any(|port| has_port(port, needed)))
-        && (peers.is_empty() || peers.iter().any(|peer| is_server(peer, server)))
-}
-
-fn has_port(port: &NetworkPolicyPort, needed: ServerPort) -> bool {
-    let number = i32::from(needed.number);
-    let is_tcp = port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP");
-    is_tcp
-        && match &port.port {
-            None => true,
-            Some(IntOrString::Int(first)) => (*first..=port.end_port.unwrap_or(*first)).contains(&number),
-            Some(IntOrString::String(name)) => name == needed.name,
-        }
-}
-
-fn is_server(peer: &NetworkPolicyPeer, server: &MeshServer) -> bool {
-    if let Some(block) = &peer.ip_block {
-        return server.ips.is_empty() || server.ips.iter().any(|ip| contains(block, *ip));
-    }
-    // Without a selector for namespaces, only pods of the policy's own namespace are meant.
-    let in_namespace = peer
-        .namespace_selector
-        .as_ref()
-        .is_some_and(|selector| matches(selector, &server.namespace_labels));
-    let is_pod = peer
-        .pod_selector
-        .as_ref()
-        .is_none_or(|selector| matches(selector, &server.pod_labels));
-    in_namespace && is_pod
-}
-
-fn contains(block: &IPBlock, ip: IpAddr) -> bool {
-    let within = |range: &String| range.parse().is_ok_and(|range: IpNet| range.contains(&ip));
-    within(&block.cidr) && !block.except.iter().flatten().any(within)
-}
-
-/// The API server accepts no selector that cannot be read.
-fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
-    Selector::try_from(selector.clone()).is_ok_and(|selector| selector.matches(labels))
+    let lists = Vec::from_iter(policies.iter().filter_map(|policy| read(policy).egress));
+    !lists.is_empty()
+        && !lists
+            .iter()
+            .flatten()
+            .any(|rule| rule.allows(namespace, &party, port))
 }
 
 #[cfg(test)]
@@ -180,6 +140,11 @@ mod tests {
 
     fn policy(spec: Value) -> NetworkPolicy {
         serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": spec})).unwrap()
+    }
+
+    fn block_server(policies: &[&NetworkPolicy], server: &MeshServer, port: ServerPort) -> bool {
+        let namespaces = ["shop", "tombolo-system"].map(|name| name.parse().unwrap());
+        super::block_server(policies, namespaces.each_ref(), server, port)
     }
 
     fn labels(name: &str, value: &str) -> Labels {

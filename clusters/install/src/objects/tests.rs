@@ -386,6 +386,10 @@ fn options_are_written_to_cluster_toml() {
             "advertise = [\"192.0.2.1:7443\"]\n",
         ),
         ("localFirst: false", "local_first = false\n"),
+        (
+            "{networkPolicy: false, gateway: {clientRanges: [10.0.0.0/8]}}",
+            "client_ranges = [\"10.0.0.0/8\"]\n",
+        ),
         ("nodeNotices: [a/b]", "node_notices = [\"a/b\"]\n"),
         ("dns: {hook: false}", "check_dns = false\n"),
         ("mesh: {enabled: true, istioKinds: true}", "istio_kinds = true\n"),

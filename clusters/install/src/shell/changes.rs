@@ -1,10 +1,15 @@
 //! Reads the policies and exports of a cluster, to name those that mean something else after an upgrade.
 
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::Service;
 use kube::api::{Api, ListParams};
 use kube::core::DynamicObject;
+use tombolo_clusterset::ServiceKey;
 use tombolo_kubernetes::cache::policies::resource;
 use tombolo_kubernetes::observe;
 use tombolo_traffic::Kind;
+use tombolo_traffic_api::Object;
 
 use super::applications::applications;
 use super::cluster::Cluster;
@@ -36,19 +41,67 @@ async fn of_exports(cluster: &Cluster) -> Vec<Finding> {
 }
 
 async fn of_policies(cluster: &Cluster) -> Vec<Finding> {
-    let api = Api::all_with(cluster.client(), &resource(Kind::TrafficPolicy));
-    let warning = |policy: DynamicObject| {
-        let object = observe::policy(Kind::TrafficPolicy, &policy).ok()?.object;
-        changed_policies::change(&object.name, &object.spec)
+    let mut findings = Vec::new();
+    let mut unreadable = |what: &str, error: &kube::Error| {
+        findings.push(Finding::warn(
+            changed_policies::CHECK,
+            format!("cannot list the {what}: {}", reason(error)),
+            "the changelog says which policies the upgrade affects",
+        ));
     };
 
-    match list::all(&api, ListParams::default(), warning).await {
-        Ok(warnings) => warnings,
-        Err(error) if is_absent(&error) => Vec::new(),
-        Err(error) => vec![Finding::warn(
-            changed_policies::CHECK,
-            format!("cannot list the TrafficPolicies: {}", reason(&error)),
-            "the changelog says which of them the upgrade affects",
-        )],
+    let mut objects: Vec<Object> = Vec::new();
+    for kind in [Kind::TrafficPolicy, Kind::AccessPolicy, Kind::AuthorizationPolicy] {
+        // Istio's kind changes only through an authorizer that an AccessPolicy defines.
+        let has_authorizer = objects.iter().any(|one| one.spec.get("authorizer").is_some());
+        if kind == Kind::AuthorizationPolicy && !has_authorizer {
+            continue;
+        }
+
+        let resource = resource(kind);
+        let api = Api::all_with(cluster.client(), &resource);
+        let read = |policy: DynamicObject| Some(observe::policy(kind, &policy).ok()?.object);
+        match list::all(&api, ListParams::default(), read).await {
+            Ok(found) => objects.extend(found),
+            Err(error) if is_absent(&error) => {}
+            Err(error) => unreadable(&resource.plural, &error),
+        }
     }
+
+    let limited: BTreeSet<ServiceKey> = objects
+        .iter()
+        .flat_map(changed_policies::limited_services)
+        .collect();
+    let unread = with_unread_ports(cluster, &limited)
+        .await
+        .unwrap_or_else(|error| {
+            unreadable("services", &error);
+            limited.clone()
+        });
+
+    findings.extend(changed_policies::changes(&objects, &unread));
+    findings
+}
+
+/// Those of `services` with a port whose connections a sidecar may not read.
+async fn with_unread_ports(
+    cluster: &Cluster,
+    services: &BTreeSet<ServiceKey>,
+) -> Result<BTreeSet<ServiceKey>, kube::Error> {
+    if services.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+
+    let read = |service: Service| {
+        let key = observe::key("Service", &service.metadata).ok()?;
+        let spec = serde_json::to_value(&service.spec).ok()?;
+        (services.contains(&key) && changed_policies::has_unread_port(&spec)).then_some(key)
+    };
+    let found = list::all(
+        &Api::<Service>::all(cluster.client()),
+        ListParams::default(),
+        read,
+    )
+    .await?;
+    Ok(found.into_iter().collect())
 }

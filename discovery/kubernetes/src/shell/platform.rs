@@ -29,15 +29,17 @@ use super::identity::{self, ExpiryCheck, IdentityError, SecretSync};
 use super::limiter::Limiter;
 use super::metrics::Metrics;
 use super::name_check::{self, Resolver};
+use super::network::SharedNetwork;
 use super::node_mode::NodeMode;
 use super::own_problems::OwnProblems;
 use super::peers::Prober;
 use super::scaling::Scaler;
 use super::state_store::StateMaps;
 use super::token_reviews::TokenReviews;
-use super::{events, pod_addresses, watches};
+use super::{events, watches};
 use crate::api::well_known::LEASE;
 use crate::desired::OwnPod;
+use crate::network::Gateway;
 use crate::reconciler::{Reconciler, ReconcilerConfig};
 
 /// Timeout for connecting to the API server.
@@ -307,7 +309,18 @@ impl Platform for Kubernetes {
                 limiter.clone(),
                 metrics.clone(),
             ));
-            tasks.spawn(pod_addresses::follow(client.clone(), pods, seams.clone()));
+            let gateway = Gateway {
+                namespace: system.clone(),
+                name: pod.name.clone(),
+                addresses: pod.ips.clone(),
+                client_ranges: section.client_ranges.clone(),
+            };
+            let network = SharedNetwork::new(gateway, pods);
+            tasks.spawn(network.clone().follow_pods(
+                client.clone(),
+                watches::pods_with_address(),
+                seams.clone(),
+            ));
             if let Some(node_mode) = node_mode {
                 tasks.spawn(node_mode.run());
             }
@@ -353,7 +366,14 @@ impl Platform for Kubernetes {
                 tunnel_port: tunnels.port,
             };
             let inputs = Inputs {
-                watch_tasks: watches::start(&client, &system, section.istio_kinds, &seams, &to_controller),
+                watch_tasks: watches::start(
+                    &client,
+                    &system,
+                    section.istio_kinds,
+                    &network,
+                    &seams,
+                    &to_controller,
+                ),
                 watches: from_watches,
                 view,
                 gateway_listeners,

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace as ApiNamespace, Node, Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::ServiceCIDR;
+use k8s_openapi::api::networking::v1::{NetworkPolicy, ServiceCIDR};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::{DynamicObject, PartialObjectMeta, PartialObjectMetaExt, Status};
 use kube::runtime::watcher::{self, Event, watcher};
@@ -22,12 +22,14 @@ use tombolo_clusterset::mesh::{EXCLUDE_INBOUND_PORTS, SETTINGS_CONFIG_MAP, SIDEC
 use tombolo_daemon::backoff::Backoff;
 use tombolo_daemon::seam::Seams;
 
+use super::network::SharedNetwork;
 use crate::api::plural;
 use crate::api::well_known::{IDENTITY_SECRET, RELEASED_PORTS};
 use crate::api::{ClusterProperty, ServiceExport, ServiceImport};
 use crate::cache::policies::{policy_kinds, resource};
 use crate::cache::{DISK_LABEL, Workload};
 use crate::disks::{Labels, MayHaveDisk};
+use crate::network::{NetworkIndex, cilium_nodes};
 use crate::reconciler::Observation;
 use crate::scrapes::service_monitors;
 
@@ -81,6 +83,7 @@ pub(super) fn start(
     client: &Client,
     system: &Namespace,
     istio_kinds: bool,
+    network: &SharedNetwork,
     seams: &Seams,
     to: &mpsc::Sender<WatchMessage>,
 ) -> JoinSet<&'static str> {
@@ -97,8 +100,9 @@ pub(super) fn start(
             .fields(&format!("metadata.name={name}"))
     };
     macro_rules! start {
-        ($kind:literal, $api:expr, $config:expr, $variant:ident) => {{
+        ($kind:literal, $api:expr, $config:expr, $variant:ident $(, $for_gateway:path)?) => {{
             let wrap = |event| WatchMessage::Event(Observation::$variant(Box::new(event)));
+            $(let wrap = also_for_gateway(network, $for_gateway, wrap);)?
             tasks.spawn(watch.clone().run($kind, $api, $config, wrap));
         }};
     }
@@ -107,7 +111,8 @@ pub(super) fn start(
         "services",
         Api::<Service>::all(new_client()),
         all.clone(),
-        Service
+        Service,
+        NetworkIndex::service_event
     );
     start!(
         "endpointslices",
@@ -131,9 +136,16 @@ pub(super) fn start(
         "namespaces",
         Api::<ApiNamespace>::all(new_client()),
         all.clone(),
-        Namespace
+        Namespace,
+        NetworkIndex::namespace_event
     );
-    start!("nodes", Api::<Node>::all(new_client()), all.clone(), Node);
+    start!(
+        "nodes",
+        Api::<Node>::all(new_client()),
+        all.clone(),
+        Node,
+        NetworkIndex::node_event
+    );
     start!(
         "servicecidrs",
         Api::<ServiceCIDR>::all(new_client()),
@@ -157,7 +169,7 @@ pub(super) fn start(
         let event = reduce(event, labels_of_pod).modify(keep_labels);
         WatchMessage::Event(Observation::PodLabels(Box::new(event)))
     };
-    let with_address = whole.clone().fields(PODS_WITH_ADDRESS);
+    let with_address = pods_with_address();
     tasks.spawn(
         optional
             .clone()
@@ -173,6 +185,13 @@ pub(super) fn start(
             .clone()
             .run_for_disks::<StatefulSet>(Workload::StatefulSet, new_client(), whole),
     );
+    // Without this list, the gateway of a new pod does not get ready. So it lifts no restriction.
+    let wrap = also_for_gateway(network, NetworkIndex::policy_event, |_| None);
+    let policies = Api::<NetworkPolicy>::all(new_client());
+    tasks.spawn(watch.clone().run("networkpolicies", policies, all.clone(), wrap));
+    let wrap = also_for_gateway(network, NetworkIndex::cilium_node_event, |_| None);
+    let nodes = Api::<DynamicObject>::all_with(new_client(), &cilium_nodes());
+    tasks.spawn(optional.clone().run("ciliumnodes", nodes, all.clone(), wrap));
     let monitors = Api::<DynamicObject>::all_with(new_client(), &service_monitors());
     let wrap = |event| WatchMessage::Event(Observation::ServiceMonitor(Box::new(event)));
     tasks.spawn(
@@ -200,6 +219,26 @@ pub(super) fn start(
     let wrap = |event| WatchMessage::Identity(Box::new(event));
     tasks.spawn(watch.run("secrets", identity, named(IDENTITY_SECRET), wrap));
     tasks
+}
+
+/// The watch of the pods that can have an address.
+pub(super) fn pods_with_address() -> watcher::Config {
+    let config = watcher::Config::default().timeout(WATCH_SECONDS);
+    config.page_size(PAGE_SIZE).fields(PODS_WITH_ADDRESS)
+}
+
+/// Applies each event to `network` before `wrap` makes a message for the controller of it.
+fn also_for_gateway<K, M, W: Fn(Event<K>) -> M>(
+    network: &SharedNetwork,
+    apply: fn(&mut NetworkIndex, &Event<K>),
+    wrap: W,
+) -> impl Fn(Event<K>) -> M + use<K, M, W> {
+    let network = network.clone();
+
+    move |event| {
+        network.change(|index| apply(index, &event));
+        wrap(event)
+    }
 }
 
 /// The same event with only the `metadata` of its object.
@@ -280,13 +319,21 @@ impl Watch {
         self.run(kind.plural(), Api::all(client), config, wrap).await
     }
 
+    /// Sends `message`, if there is one. Returns whether the receiver is closed.
+    async fn is_closed_after(&self, message: Option<WatchMessage>) -> bool {
+        match message {
+            Some(message) => self.to.send(message).await.is_err(),
+            None => self.to.is_closed(),
+        }
+    }
+
     /// Watches until the receiver is closed. Returns the kind.
-    async fn run<K>(
+    async fn run<K, M: Into<Option<WatchMessage>>>(
         self,
         kind: &'static str,
         api: Api<K>,
         config: watcher::Config,
-        wrap: impl Fn(Event<K>) -> WatchMessage,
+        wrap: impl Fn(Event<K>) -> M,
     ) -> &'static str
     where
         K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
@@ -315,7 +362,7 @@ impl Watch {
                                 object.managed_fields_mut().clear();
                             }
                         });
-                        if self.to.send(wrap(event)).await.is_err() {
+                        if self.is_closed_after(wrap(event).into()).await {
                             return kind;
                         }
                         continue;
@@ -327,7 +374,7 @@ impl Watch {
                 if is_missing || self.is_optional && code == Some(FORBIDDEN) && !is_listed {
                     is_listed = true;
                     for event in [Event::Init, Event::InitDone] {
-                        if self.to.send(wrap(event)).await.is_err() {
+                        if self.is_closed_after(wrap(event).into()).await {
                             return kind;
                         }
                     }

@@ -1,4 +1,4 @@
-//! The service account behind the address of each pod. A gateway names its clients by it.
+//! The pod behind each address. A gateway names its clients by it, and applies NetworkPolicies with its labels.
 //!
 //! The table stays in its cluster, and only the gateways get it.
 
@@ -7,25 +7,100 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use imbl::ordmap::DiffItem;
-
+use crate::model::endpoint::Protocol;
 use crate::model::name::{Namespace, excerpt};
 use crate::model::snapshot::SharedMap;
 
 /// Most addresses in a table: Kubernetes supports 150,000 pods in a cluster. Further pods stay unnamed.
 pub const POD_ADDRESSES_MAX: usize = 150_000;
 
-/// How long a table is used after its source was lost. It covers a restart of the agent or of the API server. Later, too many
-/// addresses may belong to other pods.
-pub const STALE_PODS_MAX: Duration = Duration::from_secs(60);
-
 /// Longest name of a service account, bytes (RFC 1123 subdomain).
 const ACCOUNT_MAX: usize = 253;
 
-/// The addresses that belong to exactly one service account.
-pub type PodTable = SharedMap<IpAddr, PodAccount>;
+/// The pods by their addresses.
+pub type PodTable = SharedMap<IpAddr, Pod>;
+
+/// The pods that are on a node and have no address yet, by `NAMESPACE/NAME`. They may call already, because the kubelet reports an
+/// address only after it has started the containers.
+pub type StartingPods = SharedMap<String, Pod>;
+
+/// A pod, as far as a gateway needs it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pod {
+    /// Its namespace and service account.
+    pub account: Arc<PodAccount>,
+    /// Its labels.
+    pub labels: Labels,
+    /// The ports of its containers that have a name.
+    pub ports: Vec<NamedPort>,
+    /// When its node has accepted it, seconds since the Unix epoch. None before that.
+    pub started_unix: Option<u64>,
+    /// Whether an older pod of another account has the same address. The address then proves no account.
+    pub is_disputed: bool,
+}
+
+impl Pod {
+    /// A pod without labels and ports.
+    #[must_use]
+    pub fn new(account: PodAccount) -> Self {
+        Self {
+            account: Arc::new(account),
+            labels: Labels::default(),
+            ports: Vec::new(),
+            started_unix: None,
+            is_disputed: false,
+        }
+    }
+
+    /// Its namespace.
+    #[must_use]
+    pub fn namespace(&self) -> &Namespace {
+        self.account.namespace()
+    }
+}
+
+/// A port of a container. NetworkPolicies may use its name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NamedPort {
+    /// Its name.
+    pub name: Box<str>,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// Its number.
+    pub number: u16,
+}
+
+/// The labels of a pod or namespace, as `kubectl` prints them: `app=web,tier=front`. A map for each pod would take five times the memory.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Labels(Arc<str>);
+
+impl Labels {
+    /// The labels with these names and values. Kubernetes allows neither `,` nor `=` in them.
+    pub fn new(labels: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>) -> Self {
+        let pairs = labels.into_iter().map(|(name, value)| format!("{name}={value}"));
+        Self(Vec::from_iter(pairs).join(",").into())
+    }
+
+    /// The value of the label `name`.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        let mut pairs = self.0.split(',');
+        pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// All of them as text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl From<&str> for Labels {
+    fn from(text: &str) -> Self {
+        Self(text.into())
+    }
+}
 
 /// The namespace and service account of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,6 +142,16 @@ impl PodAccount {
     }
 }
 
+/// The account `default` of a namespace.
+impl From<Namespace> for PodAccount {
+    fn from(namespace: Namespace) -> Self {
+        Self {
+            namespace,
+            service_account: "default".into(),
+        }
+    }
+}
+
 /// `NAMESPACE/ACCOUNT`.
 impl fmt::Display for PodAccount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -85,27 +170,12 @@ impl FromStr for PodAccount {
     }
 }
 
-/// The addresses that differ in `new`, each with its account there.
-pub fn changes<'t>(
-    old: &'t PodTable,
-    new: &'t PodTable,
-) -> impl Iterator<Item = (IpAddr, Option<&'t PodAccount>)> {
-    old.diff(new).map(|change| match change {
-        DiffItem::Add(address, account)
-        | DiffItem::Update {
-            new: (address, account),
-            ..
-        } => (*address, Some(&**account)),
-        DiffItem::Remove(address, _) => (*address, None),
-    })
-}
-
-/// A pod that has addresses of its own: it is not in the host's network, and has not ended.
+/// A pod with addresses of its own: it is not in the host's network, and has not ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressedPod {
-    /// Its namespace and service account.
-    pub account: Arc<PodAccount>,
-    /// One address for each IP family.
+    /// The pod.
+    pub pod: Arc<Pod>,
+    /// One address for each IP family. It is empty while the pod starts.
     pub addresses: Vec<IpAddr>,
     /// Whether it is being deleted. It may have released its addresses already.
     pub is_terminating: bool,
@@ -114,7 +184,7 @@ pub struct AddressedPod {
 /// Keeps the [`PodTable`] of a set of pods.
 ///
 /// Two pods can have the same address for a while, because Kubernetes reports the end of the first one late. A pod that is being deleted
-/// then loses the address to one that is not. If that leaves several accounts, the address stays unnamed.
+/// then loses the address to one that is not. If that leaves several, the newest one has it.
 #[derive(Debug, Default)]
 pub struct PodIndex {
     /// By `NAMESPACE/NAME`.
@@ -123,12 +193,16 @@ pub struct PodIndex {
     /// The number of all claims.
     claimed: usize,
     table: PodTable,
+    starting: StartingPods,
 }
 
 impl PodIndex {
     /// Replaces the pod `id`. None: it has no address of its own. Returns false if the index has no room for the pod.
     #[must_use]
     pub fn set(&mut self, id: &str, pod: Option<AddressedPod>) -> bool {
+        let starting = pod.as_ref().filter(|pod| pod.addresses.is_empty());
+        self.set_starting(id, starting.map(|starting| &starting.pod));
+
         let pod = pod.filter(|pod| !pod.addresses.is_empty());
         if self.pods.get(id).map(|known| &**known) == pod.as_ref() {
             return true;
@@ -165,11 +239,29 @@ impl PodIndex {
         &self.table
     }
 
+    /// The pods without an address.
+    #[must_use]
+    pub fn starting(&self) -> &StartingPods {
+        &self.starting
+    }
+
+    /// An equal pod leaves the map as it is, so that its readers see no change.
+    fn set_starting(&mut self, id: &str, pod: Option<&Arc<Pod>>) {
+        if self.starting.get(id) == pod {
+            return;
+        }
+
+        match pod.filter(|_| self.starting.len() < POD_ADDRESSES_MAX) {
+            Some(pod) => self.starting.insert(id.to_owned(), Arc::clone(pod)),
+            None => self.starting.remove(id),
+        };
+    }
+
     fn change(&mut self, address: IpAddr, change: impl FnOnce(&mut Vec<Arc<AddressedPod>>)) {
         let claims = self.claims.entry(address).or_default();
         change(claims);
         match owner(claims) {
-            Some(account) => self.table.insert(address, Arc::clone(account)),
+            Some(pod) => self.table.insert(address, pod),
             None => self.table.remove(&address),
         };
         if claims.is_empty() {
@@ -178,12 +270,21 @@ impl PodIndex {
     }
 }
 
-fn owner(claims: &[Arc<AddressedPod>]) -> Option<&Arc<PodAccount>> {
-    let all_terminate = claims.iter().all(|pod| pod.is_terminating);
-    let candidates = claims.iter().filter(|pod| all_terminate || !pod.is_terminating);
-    let mut accounts = candidates.map(|pod| &pod.account);
-    let first = accounts.next()?;
-    accounts.all(|other| other == first).then_some(first)
+fn owner(claims: &[Arc<AddressedPod>]) -> Option<Arc<Pod>> {
+    let all_terminate = claims.iter().all(|claim| claim.is_terminating);
+    let candidates = claims
+        .iter()
+        .filter(|claim| all_terminate || !claim.is_terminating);
+    let mut pods = candidates.map(|claim| &claim.pod);
+
+    let newest = pods.clone().max_by_key(|pod| pod.started_unix)?;
+    if pods.all(|other| other.account == newest.account) {
+        return Some(Arc::clone(newest));
+    }
+    Some(Arc::new(Pod {
+        is_disputed: true,
+        ..Pod::clone(newest)
+    }))
 }
 
 #[cfg(test)]
@@ -198,14 +299,15 @@ mod tests {
 
     fn pod(account: &str, number: usize, is_terminating: bool) -> Option<AddressedPod> {
         Some(AddressedPod {
-            account: Arc::new(account.parse().unwrap()),
+            pod: Arc::new(Pod::new(account.parse().unwrap())),
             addresses: vec![address(number)],
             is_terminating,
         })
     }
 
     fn name(index: &PodIndex, number: usize) -> Option<String> {
-        index.table().get(&address(number)).map(ToString::to_string)
+        let pod = index.table().get(&address(number))?;
+        (!pod.is_disputed).then(|| pod.account.to_string())
     }
 
     #[test]
@@ -243,6 +345,28 @@ mod tests {
             assert!(!index.set("late", pod("jobs/report", number, false)));
             assert_eq!(name(&index, number), None);
         }
+    }
+
+    #[test]
+    fn a_pod_is_starting_until_it_has_an_address() {
+        let mut index = PodIndex::default();
+        let starting = AddressedPod {
+            addresses: Vec::new(),
+            ..pod("shop/web", 1, false).unwrap()
+        };
+
+        assert!(index.set("a", Some(starting)));
+        assert_eq!((index.starting().len(), index.table().len()), (1, 0));
+        assert!(index.set("a", pod("shop/web", 1, false)));
+        assert_eq!((index.starting().len(), index.table().len()), (0, 1));
+    }
+
+    #[test]
+    fn a_label_is_found_only_by_its_whole_name() {
+        let labels = Labels::new([("app", "web"), ("apps", "all"), ("empty", "")]);
+        let values = ["app", "apps", "empty", "ap", "web"].map(|name| labels.get(name));
+
+        assert_eq!(values, [Some("web"), Some("all"), Some(""), None, None]);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::model::lease::Lease;
 use crate::model::locality::Locality;
 use crate::model::loss_policy::LossPolicy;
 use crate::model::name::{ClusterId, Label, ServiceKey};
+use crate::model::platform::Platform;
 use crate::model::pod_name::PodName;
 use crate::model::policy::{MTLS_ANNOTATION, MTLS_REQUIRED, kube_proxy_prefers_local};
 use crate::model::priority::Priority;
@@ -67,6 +68,8 @@ pub struct ClusterView {
     pub steering: Steering,
     /// The labels that operators have given it.
     pub labels: ClusterLabels,
+    /// What it runs on. None: it has not stated that, so it runs 0.7.
+    pub platform: Option<Platform>,
 }
 
 /// The part of one exporting cluster in an import.
@@ -325,6 +328,29 @@ impl Snapshot {
     #[must_use]
     pub fn has_clusterset_data(&self) -> bool {
         self.version.incarnation != 0
+    }
+
+    /// The platform of the member `cluster`. None if it runs 0.7, or is no member.
+    #[must_use]
+    pub fn platform(&self, cluster: &ClusterId) -> Option<Platform> {
+        self.clusters.get(cluster)?.platform
+    }
+
+    /// Whether the member `cluster` is a machine, and this cluster is Kubernetes. Access rules then do not believe its accounts.
+    #[must_use]
+    pub fn is_machine_for_kubernetes(&self, cluster: &ClusterId) -> bool {
+        self.platform(cluster) == Some(Platform::Machine)
+            && self.platform(&self.cluster) == Some(Platform::Kubernetes)
+    }
+
+    /// Whether the addresses of the member `cluster` mean the same here. The callers on a machine have addresses of its loopback
+    /// interface.
+    #[must_use]
+    pub fn shares_network(&self, cluster: &ClusterId) -> bool {
+        let network = |id| self.clusters.get(id).map(|view| &view.network);
+        let is_same = network(cluster).is_some_and(|other| Some(other) == network(&self.cluster));
+
+        *cluster == self.cluster || (is_same && self.platform(cluster) != Some(Platform::Machine))
     }
 
     /// The trust settings of the snapshot.

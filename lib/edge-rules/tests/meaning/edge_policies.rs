@@ -40,7 +40,7 @@ fn allowed(object: &Object) -> [bool; 3] {
         services: Vec::new(),
     };
     let call = Call {
-        from: [192, 0, 2, 1].into(),
+        from: std::net::IpAddr::from([192, 0, 2, 1]).into(),
         to: ([10, 0, 0, 1], 80).into(),
         request: None,
     };

@@ -11,6 +11,7 @@ use tombolo_traffic::token::Claims;
 use super::policy::Policy;
 use super::{Connection, Edge, GatewayState};
 use crate::access::{Call, Rejection};
+use crate::admission::forgeries::Written;
 use crate::admission::rate::{self, Sender};
 use crate::admission::{Checks, DeniedRequest, PassedTokens};
 use crate::codec::Version;
@@ -29,6 +30,8 @@ pub(super) struct Admitter<'a> {
     pub(super) response: Vec<HeaderChange>,
     /// The valid token that the policies of the Gateway have removed from the request.
     removed_token: Option<String>,
+    /// The headers that the authorizers of the Gateway have written.
+    written: Written,
 }
 
 /// A part of the rate limits of a policy.
@@ -58,12 +61,14 @@ impl<'a> Admitter<'a> {
                 peer: &Peer::Nobody,
                 token: None,
                 client,
+                source: client.ip().into(),
                 to: SocketAddr::new(connection.local.ip(), connection.gateway.port),
                 service: Some(&connection.gateway),
                 asks_authorizers: true,
             },
             response: Vec::new(),
             removed_token: None,
+            written: Written::new(),
         }
     }
 
@@ -108,9 +113,9 @@ impl<'a> Admitter<'a> {
     pub(super) async fn admit_connect(mut self, head: &mut RequestHead) -> Result<(), Box<LocalResponse>> {
         let gateway = self.policy_of_gateway(head)?;
 
-        self.count(&gateway, head, Limits::OfClient)?;
+        self.count([&*gateway], head, Limits::OfClient)?;
         self.pass(&gateway, None, head, Version::Http1).await?;
-        self.count(&gateway, head, Limits::Shared)
+        self.count([&*gateway], head, Limits::Shared)
     }
 
     /// The policy of the port that is called. An error is the answer to `head`.
@@ -145,7 +150,9 @@ impl<'a> Admitter<'a> {
         }
 
         let removed = self.removed_token.take();
+        let written = std::mem::take(&mut self.written);
         let checks = Checks {
+            written: &written,
             passed_tokens: passed.map(|gateway| PassedTokens {
                 tokens: &gateway.rules.tokens,
                 removed: removed.as_deref(),
@@ -153,29 +160,28 @@ impl<'a> Admitter<'a> {
             ..self.checks(policy)
         };
         let checked = Box::pin(checks.admit_request(&mut self.call, head, version, &mut self.response)).await;
-        self.removed_token = checked.map_err(|denied| self.refuse(*denied))?.removed_token;
+        let admitted = checked.map_err(|denied| self.refuse(*denied))?;
+
+        self.removed_token = admitted.removed_token;
+        self.written = admitted.written;
         Ok(())
     }
 
-    /// Counts a request against a part of the rate limits of `policy`.
-    pub(super) fn count(
+    /// Counts a request against a part of the rate limits of `policies`. That of the Gateway must come first.
+    pub(super) fn count<'p>(
         &self,
-        policy: &Policy,
+        policies: impl IntoIterator<Item = &'p Policy>,
         head: &RequestHead,
         limits: Limits,
     ) -> Result<(), Box<LocalResponse>> {
-        if policy.limiters.is_empty() {
-            return Ok(());
-        }
-
         let sender = Sender {
             name: self.call.name,
             address: self.call.client.ip(),
             source: source_of(self.call.client.ip()),
         };
-        let limiters = policy
-            .limiters
-            .iter()
+        let limiters = policies
+            .into_iter()
+            .flat_map(|policy| &policy.limiters)
             .filter(|one| one.is_by_sender() == (limits == Limits::OfClient));
 
         rate::count(limiters, head, sender, self.call.telemetry.process.now())
@@ -217,6 +223,7 @@ impl<'a> Admitter<'a> {
             access: &policy.rules.access,
             tokens: &policy.rules.tokens,
             passed_tokens: None,
+            written: &[],
         }
     }
 }

@@ -9,7 +9,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::snapshot::{LocalExport, SharedMap};
+use tombolo_clusterset::network;
 use tombolo_clusterset::operations::open_call::Closure;
 use tombolo_clusterset::{Namespace, ServiceKey};
 use tombolo_traffic::access::{Peer as Caller, Rules};
@@ -17,9 +19,11 @@ use tombolo_traffic::mtls::Workload;
 use tombolo_trust::SpiffeId;
 use tombolo_tunnel::{ClientPod, Refusal};
 
-use crate::access::{Call, Rejection, peer};
+use super::network_rules::{Arrival, NetworkRules};
+use crate::access::{self, Call, Rejection, peer};
 use crate::callee::PortId;
 use crate::changes::Subscription;
+use crate::flow::Client;
 use crate::policies::PolicySet;
 use crate::process::Process;
 use crate::telemetry::{End, ErrorKind, FlowError, Telemetry};
@@ -32,6 +36,32 @@ pub(super) struct FlowCaller {
     /// The identity in the header of its flow. None for a client of this gateway.
     pub(super) source: Option<Arc<SpiffeId>>,
     pub(super) pod: ClientPod,
+    /// Whom NetworkPolicies must allow. It is known after [`EndpointRules::admit`].
+    pub(super) original: Option<Arc<network::Caller>>,
+}
+
+impl FlowCaller {
+    /// A client of this gateway, whose pod is not known yet.
+    pub(super) fn at(address: SocketAddr) -> Self {
+        Self {
+            address,
+            source: None,
+            pod: ClientPod::Unnamed,
+            original: None,
+        }
+    }
+
+    /// The same, or the caller that the header of a flow names.
+    pub(super) fn of(client: &Client, address: SocketAddr) -> Self {
+        match client {
+            Client::Tunnel(flow) => Self {
+                source: Some(Arc::new(flow.header().source.clone())),
+                pod: flow.header().pod.clone(),
+                ..Self::at(address)
+            },
+            Client::Connection(_) | Client::Datagrams(_) => Self::at(address),
+        }
+    }
 }
 
 /// The client, and the port that it calls.
@@ -43,7 +73,10 @@ pub(super) struct Parties<'p> {
 
 /// The rules of the endpoints that were called.
 #[derive(Debug, Default)]
-pub(super) struct EndpointRules(Mutex<Option<Cache>>);
+pub(super) struct EndpointRules {
+    cache: Mutex<Option<Cache>>,
+    network: NetworkRules,
+}
 
 /// Rules, and what they were made from.
 #[derive(Debug)]
@@ -54,22 +87,37 @@ struct Cache {
 }
 
 impl EndpointRules {
-    /// Removes the attempts that the rules deny. If these need the name of a new pod, the gateway of that pod
+    /// Removes the attempts that NetworkPolicies or the rules deny. If these need the name of a new pod, the gateway of that pod
     /// waits for it.
     pub(super) async fn admit(
         &self,
         upstream: &Upstream,
+        arrival: &Arrival,
         caller: &mut FlowCaller,
         id: &PortId,
         attempts: &mut Vec<Attempt>,
     ) -> Result<(), FlowError> {
         let process = &upstream.process;
+        caller.original = self.network.admit(upstream, arrival, id, attempts).await?;
+
+        // No handshake shows that the sender of a datagram has its address.
+        if caller.source.is_none() && id.protocol == Protocol::Tcp {
+            caller.pod = match &caller.original {
+                Some(original) if original.is_pending => ClientPod::Pending,
+                _ => upstream.pods.name(caller.address.ip()),
+            };
+        }
 
         if caller.pod == ClientPod::Pending {
             match (self.need_pod(process, id, attempts), &caller.source) {
                 (false, None) => {}
                 (false, Some(_)) => caller.pod = ClientPod::Unnamed,
-                (true, None) => caller.pod = upstream.pods.wait_for(caller.address.ip(), process.now()).await,
+                (true, None) => {
+                    if let Some(original) = &mut caller.original {
+                        *original = upstream.pods.complete(original, process).await;
+                    }
+                    caller.pod = upstream.pods.name(caller.address.ip());
+                }
                 (true, Some(_)) => {
                     let detail = "the access rules need the pod of the client; its gateway tries again when it knows the pod";
                     return Err(FlowError::new(ErrorKind::Refused(Refusal::NotGranted), detail));
@@ -176,12 +224,18 @@ impl EndpointRules {
         let source = caller.source.as_deref().cloned();
         let source = source.or_else(|| pod.map(|_| telemetry.process.identity.id()));
         let name = source.as_ref().map(ToString::to_string);
+        let cluster = caller.source.as_ref().and_then(|source| source.cluster());
+        let from = caller
+            .original
+            .as_ref()
+            .map_or(caller.address.ip(), |original| original.address);
         let call = Call {
             telemetry,
             name: name.as_deref(),
             peer: &source.map_or(Caller::Nobody, |source| peer(&source, true, pod)),
             token: None,
             client: caller.address,
+            source: access::source(&telemetry.process, cluster, Some(from)),
             to: address,
             service: Some(id),
             asks_authorizers: false,
@@ -203,7 +257,7 @@ impl EndpointRules {
         let snapshot = process.snapshots.current()?;
         let compiled =
             Some(process.compiler.of(&snapshot)).filter(|compiled| compiled.policies.has_access_rules())?;
-        let mut cache = self.0.lock();
+        let mut cache = self.cache.lock();
         cache.take_if(|old| !Arc::ptr_eq(&old.compiled, &compiled) || !old.exports.ptr_eq(&snapshot.exports));
 
         let cache = cache.get_or_insert_with(|| Cache {

@@ -23,6 +23,7 @@ use tombolo_tunnel::when_woken;
 
 use super::endpoint_rules::{EndpointRules, FlowCaller, Parties};
 use super::has_detour;
+use super::network_rules::Arrival;
 use crate::callee::PortId;
 use crate::changes::Subscription;
 use crate::codec::Version;
@@ -52,6 +53,7 @@ pub(super) struct Requests {
     pub(super) connecting: Arc<RwLock<()>>,
     pub(super) port: PortId,
     pub(super) client: SocketAddr,
+    pub(super) arrival: Arrival,
     /// Whether kube-proxy has sent the client here.
     pub(super) has_kube_proxy: bool,
 }
@@ -299,17 +301,14 @@ impl Dialler for Connection {
                 connecting,
                 port,
                 client,
+                arrival,
                 ..
             } = &self.requests;
             let _connecting = connecting.try_read();
 
             // Subscribed before the rules are asked, so that no change is missed.
             let changes = upstream.process.changes.subscribe();
-            let mut caller = FlowCaller {
-                address: *client,
-                source: None,
-                pod: upstream.pods.find(client.ip()),
-            };
+            let mut caller = FlowCaller::at(*client);
             let snapshot = upstream.process.snapshots.current();
             let is_current = |cluster: &ClusterId| {
                 snapshot
@@ -318,13 +317,14 @@ impl Dialler for Connection {
             };
             let_exporters_choose(&mut route.attempts, is_current);
             let admitted = rules
-                .admit(upstream, &mut caller, port, &mut route.attempts)
+                .admit(upstream, arrival, &mut caller, port, &mut route.attempts)
                 .await;
             admitted.map_err(without_rule)?;
 
             // The next proxy must refuse the connection if its application does. This gateway reads no answer of a proxy.
             route.version = None;
             route.pod = caller.pod.clone();
+            route.caller.clone_from(&caller.original);
             let mut connected = upstream.connect(&route).await?;
 
             if let Some(sender) = self.first_backend.lock().take() {
@@ -371,7 +371,11 @@ fn let_exporters_choose(attempts: &mut Vec<Attempt>, is_current: impl Fn(&Cluste
 }
 
 /// A client learns no names of rules. The log has them.
-fn without_rule(_: FlowError) -> FlowError {
+fn without_rule(error: FlowError) -> FlowError {
+    if error.kind != ErrorKind::Denied {
+        return error;
+    }
+
     let detail = "the access rules of the service deny the call; the log of the gateway names the rule";
     FlowError::new(ErrorKind::Forbidden, detail)
 }

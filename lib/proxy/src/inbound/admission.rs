@@ -56,6 +56,7 @@ impl<'a> Admitter<'a> {
                 peer: &caller.peer,
                 token: None,
                 client,
+                source: caller.source(&outbound.upstream.process, client),
                 to: application.listen,
                 service: policy.and_then(|policy| policy.service.as_ref()),
                 asks_authorizers: true,
@@ -165,6 +166,10 @@ impl<'a> Admitter<'a> {
         }
 
         probe::remove_overrides(head);
+        if let Some(policy) = self.policy {
+            policy.remove_forgeries(head);
+        }
+
         match kind {
             ProbeKind::Http => Access::Status,
             ProbeKind::Grpc => Access::Response(Vec::new()),
@@ -190,7 +195,10 @@ impl<'a> Admitter<'a> {
             Origin::Nested | Origin::Peer => cluster != own && !policy.grant.includes(cluster),
         };
 
-        if policy.is_strict && !caller.is_authenticated() {
+        // The mTLS of a gateway proves nothing about its client.
+        let is_plain = || caller.is_gateway_client() && !policy.access.invite_by_address(&caller.peer);
+
+        if policy.is_strict && (!caller.is_authenticated() || is_plain()) {
             Some("this workload accepts only mTLS; give the caller a sidecar")
         } else if policy.is_end_to_end && caller.trusts_gateway {
             Some("this workload accepts only mTLS from pod to pod; the caller needs a sidecar")
@@ -252,6 +260,7 @@ impl<'a> Admitter<'a> {
             access: &policy.access,
             tokens: &policy.tokens,
             passed_tokens: None,
+            written: &[],
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Identifies the caller of a connection.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,18 +15,18 @@ use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::model::foreign::ForeignId;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_observability::call::{Direction, Labels};
-use tombolo_traffic::access::Peer;
+use tombolo_traffic::access::{Peer, Source};
 use tombolo_trust::{CertificateDer, SpiffeId, TrustError, denied_in_chain};
 use tombolo_tunnel::limits::TRUST_CHECK_EVERY;
 use tombolo_tunnel::liveness::SILENCE_MAX;
 use tombolo_tunnel::{LocalIdentity, ReadAhead};
 
 use super::policy::InboundPolicy;
-use crate::access::peer;
+use crate::access::{peer, source};
 use crate::callee::PortId;
 use crate::process::Process;
 use crate::telemetry::{ErrorKind, FlowError};
-use crate::transport::opening::{Content, Origin};
+use crate::transport::opening::{Content, ForwardedClient, Origin};
 use crate::transport::reply::Incoming;
 use crate::transport::{foreign, mtls, nested};
 
@@ -42,6 +43,8 @@ pub(super) struct Caller {
     pub(super) peer: Peer,
     /// How its identity has arrived.
     pub(super) origin: Origin,
+    /// What a gateway has said about it.
+    forwarded: ForwardedClient,
     /// Whether a gateway can read and change what it sends.
     pub(super) trusts_gateway: bool,
     /// What its connection carries.
@@ -86,7 +89,8 @@ impl Caller {
     }
 
     /// Accepts the TLS connection of the `announced` workload, which a gateway passes on within `stream`.
-    pub(super) async fn of_nested_handshake(
+    pub(super) async fn accept_nested(
+        &self,
         process: &Process,
         stream: Stream,
         announced: Arc<SpiffeId>,
@@ -94,8 +98,10 @@ impl Caller {
         // It crosses the link between the clusters, so it may take as long as a flow may be silent.
         let began = process.now();
         let handshake = nested::accept(&process.identity, stream, announced);
-        let handshake =
-            handshake.map_ok(|(stream, session)| (stream, Self::of_session(process, session, began)));
+        let handshake = handshake.map_ok(|(stream, mut session)| {
+            session.client = self.forwarded;
+            (stream, Self::of_session(process, session, began))
+        });
 
         Self::within(SILENCE_MAX, handshake).await
     }
@@ -146,6 +152,7 @@ impl Caller {
             name: id.map(|id| id.to_string().into()),
             peer: id.map_or(Peer::Hidden, |id| peer(id, is_forwarded, session.pod.account())),
             origin: session.mode.origin,
+            forwarded: session.client,
             trusts_gateway: is_forwarded || id.is_some_and(mtls::is_gateway),
             content: session.mode.content,
             rtt: is_remote.then(|| process.now() - began),
@@ -157,6 +164,25 @@ impl Caller {
     /// Its cluster, unless a gateway carries its connection.
     pub(super) fn peer_cluster(&self) -> Option<ClusterId> {
         self.cluster.clone().filter(|_| self.origin == Origin::Peer)
+    }
+
+    /// Where it is, if `client` is the other end of its connection.
+    pub(super) fn source(&self, process: &Process, client: SocketAddr) -> Source {
+        let cluster = self.cluster.as_ref();
+
+        match self.origin {
+            Origin::Peer => Source {
+                is_of_other_network: false,
+                ..source(process, cluster, Some(client.ip()))
+            },
+            Origin::Forwarded | Origin::Nested => source(process, cluster, self.forwarded.address),
+        }
+    }
+
+    /// Whether it has reached a gateway in plain text. The calls of a drill come from the gateway itself.
+    pub(super) fn is_gateway_client(&self) -> bool {
+        let is_unproven = matches!(self.peer, Peer::Nobody | Peer::Address(..));
+        self.origin == Origin::Forwarded && is_unproven && !self.forwarded.is_drill
     }
 
     /// The labels of its calls to `service`.

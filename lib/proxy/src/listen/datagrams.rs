@@ -28,6 +28,7 @@ pub(super) async fn serve(
     upstream: Arc<Upstream>,
     serve: Serve,
     socket: Arc<UdpSocket>,
+    port: u16,
     target: impl Fn() -> Target,
     mut accepting: watch::Receiver<bool>,
 ) {
@@ -35,6 +36,7 @@ pub(super) async fn serve(
         upstream: Arc::clone(&upstream),
         serve,
         socket: Arc::clone(&socket),
+        port,
         queues: HashMap::new(),
         tasks: JoinSet::new(),
     };
@@ -66,6 +68,8 @@ struct Flows {
     upstream: Arc<Upstream>,
     serve: Serve,
     socket: Arc<UdpSocket>,
+    /// The port of the socket.
+    port: u16,
     queues: HashMap<Address, mpsc::Sender<Bytes>>,
     tasks: JoinSet<Address>,
 }
@@ -102,7 +106,7 @@ impl Flows {
             socket: Arc::clone(&self.socket),
             address,
         };
-        let flow = (self.serve)(Client::Datagrams(datagrams), client, target());
+        let flow = (self.serve)(Client::Datagrams(datagrams), client, self.port, target());
         self.tasks.spawn(async move {
             flow.await;
             address

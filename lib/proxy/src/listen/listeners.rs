@@ -235,7 +235,15 @@ impl Listeners {
                 let socket = tokio::net::UdpSocket::bind(place.address).await?;
                 pktinfo::ask(&socket, place.address)?;
                 self.tasks.spawn(async move {
-                    datagrams::serve(upstream, serve, Arc::new(socket), target, accepting).await;
+                    datagrams::serve(
+                        upstream,
+                        serve,
+                        Arc::new(socket),
+                        place.address.port(),
+                        target,
+                        accepting,
+                    )
+                    .await;
                 });
             }
             Protocol::Sctp => {

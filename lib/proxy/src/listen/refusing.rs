@@ -26,7 +26,10 @@ pub(super) async fn serve(
         let failures = Arc::new(Failures::default());
         let flow = |stream, client| {
             let failures = Arc::clone(&failures);
-            Ok(serve(Client::Connection(stream), client, target()).map(move |probe| failures.report(probe)))
+            Ok(
+                serve(Client::Connection(stream), client, address.port(), target())
+                    .map(move |probe| failures.report(probe)),
+            )
         };
 
         let mut refusal = None;

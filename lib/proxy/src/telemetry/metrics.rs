@@ -8,6 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use tombolo_clusterset::ServiceKey;
 use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::model::call_result::CallEnd;
+use tombolo_clusterset::network;
 use tombolo_traffic::access::Denial;
 
 use super::end::{End, FlowError};
@@ -42,6 +43,9 @@ pub trait Metrics: Send + Sync + Debug {
 
     /// A rule denies a call, or would deny it.
     fn denied(&self, _call: DeniedCall<'_>) {}
+
+    /// A gateway refuses a call that the network of its cluster would refuse.
+    fn denied_by_network(&self, _service: &ServiceKey, _why: NetworkDenial<'_>) {}
 
     /// An HTTP request has ended that was sent again `retries` times.
     fn retried(&self, _service: &ServiceKey, _retries: u32) {}
@@ -97,4 +101,13 @@ pub struct DeniedCall<'a> {
     pub why: Option<Denial>,
     /// False: the rule is only tried out, and the call goes on.
     pub is_enforced: bool,
+}
+
+/// Why a gateway refuses a call that no access rule denies.
+#[derive(Debug, Clone, Copy)]
+pub enum NetworkDenial<'a> {
+    /// A NetworkPolicy denies it.
+    Policy(&'a network::Denial),
+    /// The client is no pod or node of this cluster.
+    OutsideHost,
 }

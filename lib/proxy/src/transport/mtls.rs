@@ -11,7 +11,7 @@ use tombolo_trust::cert::spiffe_id;
 use tombolo_trust::{CertificateDer, Permit, Role, SpiffeId, Subject};
 use tombolo_tunnel::{ClientPod, LocalIdentity, ReadAhead};
 
-use super::opening::{Mode, Opening, Origin, invalid};
+use super::opening::{ForwardedClient, Mode, Opening, Origin, invalid};
 use super::reply::{Incoming, Reply};
 
 /// The protocol to sidecars (RFC 7301). An [`Opening`] follows the handshake.
@@ -105,6 +105,7 @@ pub(crate) struct Session {
     pub(crate) caller: Option<SpiffeId>,
     /// The client, if the caller is a gateway.
     pub(crate) pod: ClientPod,
+    pub(crate) client: ForwardedClient,
     pub(crate) mode: Mode,
 }
 
@@ -157,6 +158,7 @@ pub(super) async fn identify(session: &mut server::TlsStream<ReadAhead<Stream>>)
         chain,
         caller: opening.caller.or(peer),
         pod: opening.pod,
+        client: opening.client,
         mode: opening.mode,
     })
 }

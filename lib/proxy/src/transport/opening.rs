@@ -1,12 +1,13 @@
 //! The first message to a sidecar. It says who calls, and what follows.
 
 use std::io;
+use std::net::IpAddr;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tombolo_clusterset::model::pods::PodAccount;
 use tombolo_trust::SpiffeId;
 use tombolo_tunnel::ClientPod;
-use tombolo_wire::{frame, v1};
+use tombolo_wire::{convert, frame, v1};
 
 /// How a sidecar learns who calls.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,6 +40,15 @@ pub(crate) struct Mode {
     pub(crate) content: Content,
 }
 
+/// What a gateway says about its client besides the identity.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ForwardedClient {
+    /// Its address in its own cluster.
+    pub(crate) address: Option<IpAddr>,
+    /// Whether the client is a gateway that runs a drill.
+    pub(crate) is_drill: bool,
+}
+
 /// The message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Opening {
@@ -47,6 +57,7 @@ pub(crate) struct Opening {
     pub(crate) caller: Option<SpiffeId>,
     /// The pod that a gateway has found at the address of its client.
     pub(crate) pod: ClientPod,
+    pub(crate) client: ForwardedClient,
 }
 
 impl Opening {
@@ -87,6 +98,12 @@ impl Opening {
             pod: pod.unwrap_or_default(),
             nested: self.mode.origin == Origin::Nested,
             content: content.into(),
+            client: self
+                .client
+                .address
+                .map(convert::address_bytes)
+                .unwrap_or_default(),
+            drill: self.client.is_drill,
         }
     }
 
@@ -111,7 +128,14 @@ impl Opening {
             false => Origin::Forwarded,
         };
 
+        let address = (!wire.client.is_empty()).then(|| convert::address("client", &wire.client));
+        let client = ForwardedClient {
+            address: address.transpose().map_err(invalid)?,
+            is_drill: wire.drill,
+        };
+
         Ok(Self {
+            client,
             mode: Mode { origin, content },
             pod: ClientPod::parse(&wire.pod, &caller).map_err(invalid)?,
             caller: Some(caller),
@@ -136,6 +160,10 @@ mod tests {
             mode: Mode { origin, content },
             caller: Some(SpiffeId::parse(CALLER).unwrap()),
             pod: ClientPod::Unnamed,
+            client: ForwardedClient {
+                address: Some([10, 0, 0, 7].into()),
+                is_drill: true,
+            },
         };
 
         for opening in [
@@ -161,9 +189,9 @@ mod tests {
         for (what, source, nested, content) in table {
             let wire = v1::Opening {
                 source: source.to_owned(),
-                pod: String::new(),
                 nested,
                 content,
+                ..v1::Opening::default()
             };
             assert!(Opening::from_wire(&wire).is_err(), "{what}");
         }

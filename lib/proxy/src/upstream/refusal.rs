@@ -18,6 +18,8 @@ use tombolo_clusterset::model::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::model::extra_ports::is_extra_port;
 use tombolo_clusterset::model::places::Target;
 use tombolo_clusterset::model::snapshot::{Scope, Snapshot};
+use tombolo_clusterset::network::Caller;
+use tombolo_tunnel::ClientPod;
 
 use self::spares::Spares;
 use super::{Attempt, BackendConnection, Route, Upstream, View};
@@ -83,6 +85,9 @@ pub struct RefusalProbe {
     upstream: Arc<Upstream>,
     subject: Subject,
     client: SocketAddr,
+    /// What a gateway has said about that client.
+    pod: ClientPod,
+    caller: Option<Arc<Caller>>,
     began: Instant,
     /// Whether clients are refused, and the metrics say so.
     is_confirmed: bool,
@@ -102,10 +107,19 @@ impl RefusalProbe {
             upstream: Arc::clone(upstream),
             subject,
             client,
+            pod: ClientPod::Unnamed,
+            caller: None,
             began: now,
             is_confirmed: false,
             place: None,
         })
+    }
+
+    /// The same probe for the client of a gateway. Other clusters judge it like the flow that has failed.
+    pub(crate) fn for_client(mut self: Box<Self>, pod: ClientPod, caller: Option<Arc<Caller>>) -> Box<Self> {
+        self.pod = pod;
+        self.caller = caller;
+        self
     }
 
     /// Whether every client would fail. One flow may try only some endpoints, or be allowed to use only some.
@@ -254,7 +268,8 @@ impl RefusalProbe {
         let (attempts, _) = upstream.attempts(view, &id, target, self.client.ip()).ok()?;
         let route = Route {
             hostname: target.hostname().cloned(),
-            pod: upstream.pods.find(self.client.ip()),
+            pod: self.pod.clone(),
+            caller: self.caller.clone(),
             ..Route::new(Callee::Service(id), self.client, attempts)
         };
         Some(Ways { route, endpoints })

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::model::foreign::ForeignId;
+use tombolo_clusterset::network::Caller;
 use tombolo_clusterset::{ClusterId, Label, Namespace};
 use tombolo_traffic::egress::Address;
 use tombolo_traffic::model::HostTrust;
@@ -67,6 +68,8 @@ pub(crate) struct Route {
     pub(crate) client_hello: Option<Bytes>,
     /// The pod behind a client of a gateway.
     pub(crate) pod: ClientPod,
+    /// Whom NetworkPolicies must allow.
+    pub(crate) caller: Option<Arc<Caller>>,
     /// The flow of a sidecar that a gateway passes on.
     pub(crate) opener: Option<FlowPath>,
 }
@@ -87,6 +90,7 @@ impl Route {
             source: None,
             client_hello: None,
             pod: ClientPod::Unnamed,
+            caller: None,
             opener: None,
         }
     }

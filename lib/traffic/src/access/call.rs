@@ -59,7 +59,7 @@ pub struct Identity {
     pub(super) namespace: Namespace,
     pub(super) service_account: Box<str>,
     pub(super) trust_domain: Box<str>,
-    /// All names that a rule may use, without `spiffe://`.
+    /// All names that a rule may use, without `spiffe://`. The last two name the cluster.
     pub(super) principals: [Box<str>; 4],
 }
 
@@ -89,12 +89,33 @@ impl Identity {
 /// What is called.
 #[derive(Debug, Clone, Copy)]
 pub struct Call<'a> {
-    /// The client's end of the connection.
-    pub from: IpAddr,
+    /// Where the caller is.
+    pub from: Source,
     /// The address at which the application is called.
     pub to: SocketAddr,
     /// The request. None for a connection that carries something else.
     pub request: Option<&'a dyn Request>,
+}
+
+/// Where a caller is. For a call through a gateway, this is the original caller.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Source {
+    /// Its address, if that is known.
+    pub address: Option<IpAddr>,
+    /// Whether that address is of another network, where it may belong to another host than here.
+    pub is_of_other_network: bool,
+    /// Whether it calls into Kubernetes from a member outside Kubernetes. Such a member chooses the names of its accounts freely.
+    pub is_machine: bool,
+}
+
+/// The client's end of a direct connection.
+impl From<IpAddr> for Source {
+    fn from(address: IpAddr) -> Self {
+        Self {
+            address: Some(address),
+            ..Self::default()
+        }
+    }
 }
 
 /// What a preview does not know about a call.

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use serde_json::Value;
 use tombolo_clusterset::{ClusterId, Namespace};
 
-use super::call::{ANY_TRUST_DOMAIN, Facts, Identity, Peer, Unknown};
+use super::call::{ANY_TRUST_DOMAIN, Facts, Identity, Peer, Source, Unknown};
 use super::path::PathPattern;
 use super::pattern::Pattern;
 use super::{header, host};
@@ -68,7 +68,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    fn is(&self, cluster: &ClusterId, namespace: &Namespace, service_account: &str) -> bool {
+    pub(super) fn is(&self, cluster: &ClusterId, namespace: &Namespace, service_account: &str) -> bool {
         self.foreign.is_none()
             && self.cluster.as_ref().is_none_or(|own| own == cluster)
             && self.namespace.as_ref().is_none_or(|own| own == namespace)
@@ -76,6 +76,18 @@ impl Workload {
                 .service_account
                 .as_deref()
                 .is_none_or(|own| own == service_account)
+    }
+
+    /// The names of a machine prove nothing, unless the rule names that member too.
+    fn holds(
+        &self,
+        from: Source,
+        cluster: &ClusterId,
+        namespace: &Namespace,
+        service_account: &str,
+    ) -> Holds {
+        let holds = Holds::from(self.is(cluster, namespace, service_account));
+        unless_claimed(holds, from.is_machine && self.cluster.is_none())
     }
 }
 
@@ -130,33 +142,35 @@ impl On {
         let call = facts.call;
         let of_request = |holds: &dyn Fn(&dyn Request) -> Holds| call.request.map_or(Holds::Unknown, holds);
         match self {
-            Self::Workload(wanted) => match &facts.caller.peer {
-                Peer::Nobody => Holds::Unknown,
-                Peer::Address(cluster, pod) => {
-                    Holds::any(wanted.iter().map(|wanted| match wanted.accepts_address {
-                        true => wanted.is(cluster, pod.namespace(), pod.service_account()).into(),
-                        false => Holds::Unknown,
-                    }))
+            Self::Workload(wanted) => {
+                match &facts.caller.peer {
+                    Peer::Nobody => Holds::Unknown,
+                    Peer::Address(cluster, pod) => {
+                        Holds::any(wanted.iter().map(|wanted| match wanted.accepts_address {
+                            true => wanted.holds(call.from, cluster, pod.namespace(), pod.service_account()),
+                            false => Holds::Unknown,
+                        }))
+                    }
+                    Peer::Foreign(id) => {
+                        let mut patterns = wanted.iter().filter_map(|wanted| wanted.foreign.as_ref());
+                        patterns
+                            .any(|pattern| pattern.matches(id.as_str().as_bytes()))
+                            .into()
+                    }
+                    Peer::Hidden => Holds::Unknown,
+                    Peer::Workload(id) => Holds::any(wanted.iter().map(|wanted| {
+                        wanted.holds(call.from, &id.cluster, &id.namespace, &id.service_account)
+                    })),
                 }
-                Peer::Foreign(id) => {
-                    let mut patterns = wanted.iter().filter_map(|wanted| wanted.foreign.as_ref());
-                    patterns
-                        .any(|pattern| pattern.matches(id.as_str().as_bytes()))
-                        .into()
-                }
-                _ => identity(facts, |id| {
-                    wanted
-                        .iter()
-                        .any(|wanted| wanted.is(&id.cluster, &id.namespace, &id.service_account))
-                }),
-            },
+            }
             Self::Principal { own, foreign } => {
                 let is = |patterns| {
                     identity(facts, |id| {
                         id.principals.iter().any(|name| any(patterns, name.as_bytes()))
                     })
                 };
-                is(own).max(is(foreign).min(Holds::Unknown))
+                let is_named = call.from.is_machine && names_cluster(own, &facts.caller.peer);
+                is(own).max(is_named.into()).max(is(foreign).min(Holds::Unknown))
             }
             Self::Namespace(patterns) => {
                 identity(facts, |id| any(patterns, id.namespace.as_str().as_bytes()))
@@ -168,7 +182,7 @@ impl On {
             Self::TrustDomain(patterns) => identity(facts, |id| {
                 any(patterns, ANY_TRUST_DOMAIN.as_bytes()) || any(patterns, id.trust_domain.as_bytes())
             }),
-            Self::From(networks) => contains(networks, call.from),
+            Self::From(networks) => comes_from(networks, call.from),
             Self::To(networks) => contains(networks, call.to.ip()),
             Self::Port(ports) => ports.contains(&call.to.port()).into(),
             Self::Host(patterns) => of_request(&|request| host::holds(patterns, request.authority())),
@@ -225,8 +239,41 @@ fn identity(facts: &Facts<'_>, holds: impl FnOnce(&Identity) -> bool) -> Holds {
         Peer::Nobody | Peer::Address(..) => Holds::No,
         // The path of a foreign id may mean any namespace and account.
         Peer::Hidden | Peer::Foreign(_) => Holds::Unknown,
-        Peer::Workload(identity) => holds(identity).into(),
+        Peer::Workload(identity) => unless_claimed(holds(identity).into(), facts.call.from.is_machine),
     }
+}
+
+/// A match that `is_claimed` may be wrong. Then no rule allows the call because of it, and a rule that denies still does.
+fn unless_claimed(holds: Holds, is_claimed: bool) -> Holds {
+    if is_claimed {
+        holds.min(Holds::Unknown)
+    } else {
+        holds
+    }
+}
+
+/// Whether one of `patterns` matches `peer` only because of its cluster.
+fn names_cluster(patterns: &[Pattern], peer: &Peer) -> bool {
+    let Peer::Workload(id) = peer else {
+        return false;
+    };
+
+    let (anywhere, in_cluster) = id.principals.split_at(2);
+    patterns.iter().any(|pattern| {
+        let matches = |names: &[Box<str>]| names.iter().any(|name| pattern.matches(name.as_bytes()));
+        matches(in_cluster) && !matches(anywhere)
+    })
+}
+
+fn comes_from(networks: &[IpNet], source: Source) -> Holds {
+    let Some(address) = source.address else {
+        return Holds::Unknown;
+    };
+
+    let is_everything =
+        |network: &IpNet| network.prefix_len() == 0 && network.contains(&address.to_canonical());
+    let is_claimed = source.is_of_other_network && !networks.iter().any(is_everything);
+    unless_claimed(contains(networks, address), is_claimed)
 }
 
 /// The letter case of a method matters (RFC 9110 §9.1), but some applications ignore it.

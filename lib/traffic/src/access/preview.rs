@@ -1,6 +1,6 @@
 //! What rules would do to a call of which a part is not known.
 
-use super::call::{Call, Caller, Facts, Unknown};
+use super::call::{Call, Caller, Facts, Source, Unknown};
 use super::{Decider, Denial, Rules, Verdict};
 use crate::holds::Holds;
 use crate::request::Request;
@@ -44,11 +44,17 @@ impl Request for RecordedRequest<'_> {
 
 /// Judges the calls of `caller` to `port`. `method` is None for connections without HTTP.
 #[must_use]
-pub fn preview<'r>(rules: &'r Rules, caller: &Caller, port: u16, method: Option<&str>) -> Preview<'r> {
+pub fn preview<'r>(
+    rules: &'r Rules,
+    caller: &Caller,
+    from: Source,
+    port: u16,
+    method: Option<&str>,
+) -> Preview<'r> {
     let request = method.map(RecordedRequest);
     let unknown = std::net::Ipv4Addr::UNSPECIFIED;
     let call = Call {
-        from: unknown.into(),
+        from,
         to: (unknown, port).into(),
         request: request.as_ref().map(|request| request as &dyn Request),
     };

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::model::pods::PodAccount;
+
 use super::authorizer::Authorizer;
 use super::call::{Facts, Unknown};
 use super::condition::{Condition, On};
@@ -19,6 +22,8 @@ pub struct Policy {
     pub rules: Vec<Rule>,
     /// Who decides for [`Action::Ask`]. None: it is not defined, so the calls are denied.
     pub authorizer: Option<Authorizer>,
+    /// The headers that only its authorizer may write, in lower case.
+    pub reserved_headers: Vec<String>,
     /// Whether the rules are only tried out.
     pub is_trial: bool,
 }
@@ -103,6 +108,16 @@ impl Rule {
         self.conditions().any(
             |one| matches!(&one.on, On::Workload(wanted) if wanted.iter().any(|one| one.accepts_address)),
         )
+    }
+
+    /// Whether the rule names `pod` of `cluster`, and takes its address as proof.
+    pub(super) fn invites_by_address(&self, cluster: &ClusterId, pod: &PodAccount) -> bool {
+        self.conditions().any(|one| match &one.on {
+            On::Workload(wanted) if !one.is_inverted => wanted.iter().any(|wanted| {
+                wanted.accepts_address && wanted.is(cluster, pod.namespace(), pod.service_account())
+            }),
+            _ => false,
+        })
     }
 
     /// Whether only requests can meet the rule.

@@ -263,6 +263,7 @@ impl Site {
             client_hello: None,
             places: None,
             pod: Default::default(),
+            caller: None,
             cluster: None,
         }
     }

@@ -182,11 +182,14 @@ impl Tunnel {
             Protocol::Udp => None,
             _ => self.0.table.first_promise(previous.map(FlowPath::state)),
         };
-        let wire = v1::FlowHeader {
+        let mut wire = v1::FlowHeader {
             window: window.as_ref().map_or(0, ReceiveWindow::outstanding),
             promise_until_ms: promise.map(|(_, until_ms)| until_ms),
             ..header.to_wire()
         };
+        // A peer that ignores the caller would still refuse a long header.
+        wire.caller.take_if(|_| !self.0.peer_hello.reads_callers);
+
         let len = prost::Message::encoded_len(&wire);
         if len > HEADER_MAX {
             return Err(HeaderError::TooLong { len }.into());

@@ -13,7 +13,7 @@ pub const MAX_INTEREST: usize = 1_000;
 impl TryFrom<&v1::WatchSnapshotRequest> for Interest {
     type Error = InvalidField;
     fn try_from(request: &v1::WatchSnapshotRequest) -> Result<Self, InvalidField> {
-        let count = request.namespaces.len() + request.services.len();
+        let count = request.namespaces.len() + request.services.len() + request.listeners.len();
         if count > MAX_INTEREST {
             return Err(InvalidField::new(
                 "services",
@@ -29,11 +29,16 @@ impl TryFrom<&v1::WatchSnapshotRequest> for Interest {
             .services
             .iter()
             .map(|key| service_key("services", Some(key)));
+        let listeners = request.listeners.iter().map(|text| {
+            text.parse()
+                .map_err(|_| InvalidField::new("listeners", "one is not of the form IP:PORT"))
+        });
         Ok(Self {
             namespaces: namespaces.collect::<Result<_, _>>()?,
             services: services.collect::<Result<_, _>>()?,
             policies: request.policies,
             cluster_services: request.cluster_services,
+            listeners: listeners.collect::<Result<_, _>>()?,
         })
     }
 }
@@ -46,6 +51,7 @@ impl From<&Interest> for v1::WatchSnapshotRequest {
             services: interest.services.iter().map(Into::into).collect(),
             policies: interest.policies,
             cluster_services: interest.cluster_services,
+            listeners: interest.listeners.iter().map(ToString::to_string).collect(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use tombolo_daemon::Seams;
 use tombolo_trust::Role;
 
-use super::{AGENT_SOCKET, ClusterSite, GATEWAY_SOCKET, SNAPSHOT_MESSAGE_MAX, SnapshotFile};
+use super::{AGENT_SOCKET, ClusterSite, GATEWAY_SOCKET, NetworkFile, SNAPSHOT_MESSAGE_MAX, SnapshotFile};
 
 /// Whether agent, gateway and DNS server share the data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +41,12 @@ impl FileLayout {
                 seams.clone(),
             )
         })
+    }
+
+    /// Where the gateway stores the network of its cluster. None if it has no data directory of its own.
+    #[must_use]
+    pub fn network_file(&self, site: &ClusterSite, seams: &Seams) -> Option<NetworkFile> {
+        (*self != Self::Shared).then(|| NetworkFile::new(&site.data_dir, seams.clone()))
     }
 
     /// The socket at which the gateway serves its links and listeners.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::stream::{Stream, unfold};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tombolo_clusterset::model::snapshot::{Delta, Interest, diff};
+use tombolo_clusterset::model::snapshot::{Change, Delta, Interest, diff};
 use tombolo_clusterset::{ClusterId, Snapshot};
 use tombolo_daemon::seam::Seams;
 use tombolo_daemon::seam::clock::Clock;
@@ -404,12 +404,21 @@ impl Follower {
 fn changes<'a>(delta: &'a Delta, interest: &'a Interest) -> impl Iterator<Item = v1::SnapshotEvent> + 'a {
     let imports = delta.imports.iter();
     let imports = imports.filter(|change| interest.covers(change.key()));
-    let services = delta.services.iter().filter(|_| interest.cluster_services);
+    let has_services = interest.cluster_services || !interest.listeners.is_empty();
+    let services = delta.services.iter().filter(move |_| has_services);
+    let services = services.map(|change| match change {
+        // The Service may have had the listener before.
+        Change::Upsert(key, service) if !interest.covers_own(service) => {
+            service_event(&Change::Remove(key.clone()))
+        }
+        change => service_event(change),
+    });
+
     common_events(delta)
         .into_iter()
         .chain(imports.map(import_event))
         .chain(delta.exports.iter().map(export_event))
-        .chain(services.map(service_event))
+        .chain(services)
         .chain(policy_events(delta).filter(|_| interest.policies))
 }
 
@@ -523,6 +532,35 @@ mod tests {
         let read = read.unwrap();
         assert_eq!((left_out, &read.denied), (2, &second.denied));
         assert_eq!(read.imports, first.imports, "existing entries are kept");
+    }
+
+    #[test]
+    fn a_sidecar_has_a_service_of_the_cluster_while_that_leads_to_its_listener() {
+        let mut served = tombolo_test_support::fixtures::snapshot();
+        served.services = served.imports.clone();
+        let key = ServiceKey::parse("shop/checkout").unwrap();
+        let slice = &served.services[&key].clusters.values().next().unwrap().slices[0];
+        let interest = Interest {
+            listeners: [(slice.endpoints[0].address, slice.ports[0].port).into()].into(),
+            ..Interest::default()
+        };
+
+        let mut moved = served.clone();
+        moved.version.local += 1;
+        moved.services.insert(key.clone(), import("shop/checkout"));
+
+        let mut batch = SnapshotBatch::new(served.cluster.clone());
+        let batches = [
+            snapshot_events(&served, &interest),
+            snapshot_changes(&served, &moved, &interest),
+        ];
+        let has_service = batches.map(|events| {
+            let mut read = events
+                .iter()
+                .filter_map(|event| batch.take(event, expect_valid).unwrap());
+            read.next().unwrap().services.contains_key(&key)
+        });
+        assert_eq!(has_service, [true, false]);
     }
 
     #[test]

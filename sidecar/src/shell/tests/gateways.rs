@@ -99,6 +99,7 @@ impl Caller {
             client_hello: None,
             places: None,
             pod: Default::default(),
+            caller: None,
             cluster: None,
         }
     }

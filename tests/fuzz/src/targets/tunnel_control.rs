@@ -75,6 +75,7 @@ fn run(input: &[u8]) {
         replica: 1,
         reset_after: Duration::from_secs(5),
         promises: true,
+        reads_callers: true,
     };
     let peer = world::cluster(1);
     let (mut control, _) = Control::new(&ours, peer.clone(), certified);
@@ -124,6 +125,7 @@ fn run(input: &[u8]) {
                     replica: min.into(),
                     reset_after_ms: max.into(),
                     promises: reversible,
+                    reads_callers: reversible,
                 }))
             }
             Step::Pong { sequence } => {

@@ -24,6 +24,7 @@ mod outage;
 mod pools;
 mod production;
 mod recorded;
+mod same_callers;
 mod scheduled_drills;
 mod sidecars;
 mod standby;

@@ -22,7 +22,7 @@ use crate::callee::{Callee, PortId};
 use crate::codec::Version;
 use crate::stream::{ending_with_its_socket, send};
 use crate::transport::mtls::Server;
-use crate::transport::opening::{Content, Mode, Opening, Origin};
+use crate::transport::opening::{Content, ForwardedClient, Mode, Opening, Origin};
 use crate::transport::{foreign, mtls};
 use crate::upstream::retirement::{Retirement, Way};
 use crate::upstream::route::{Peer, Route};
@@ -214,6 +214,16 @@ fn opening(upstream: &Upstream, route: &Route, peer: &Peer) -> Opening {
         mode,
         caller: Some(route.source.as_deref().cloned().unwrap_or(own)),
         pod: route.pod.clone(),
+        client: ForwardedClient {
+            address: Some(
+                route
+                    .caller
+                    .as_ref()
+                    .map_or(route.client.ip(), |caller| caller.address),
+            ),
+            // No connection has the port 0, so the gateway is the client itself.
+            is_drill: route.client.port() == 0,
+        },
     }
 }
 

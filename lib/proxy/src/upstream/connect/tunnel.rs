@@ -131,6 +131,7 @@ pub(super) async fn open(
         places: None,
         client_hello: route.client_hello.clone(),
         pod: route.pod.clone(),
+        caller: route.caller.clone(),
     };
 
     if is_sidecar && port.protocol == Protocol::Tcp {
@@ -144,7 +145,7 @@ pub(super) async fn open(
     Ok(flow.into_success(upstream, destination))
 }
 
-/// Only the other cluster knows whether its rules need the name of a new pod. So the flow waits for it only
+/// Only the other cluster knows whether its rules need the name or labels of a new pod. So the flow waits for it only
 /// after a refusal.
 async fn open_with_pod(
     upstream: &Upstream,
@@ -152,7 +153,7 @@ async fn open_with_pod(
     destination: Destination<'_>,
     mut header: FlowHeader,
 ) -> Result<AcceptedFlow, ConnectError> {
-    if header.pod == ClientPod::Pending {
+    if let Some(caller) = header.caller.clone().filter(|caller| caller.is_pending) {
         match open_in_best_tunnel(upstream, port, destination, header.clone()).await {
             Err(ConnectError::Tunnel(OpenError::Refused {
                 refusal: Refusal::NotGranted,
@@ -160,7 +161,11 @@ async fn open_with_pod(
             })) => {}
             opened => return opened,
         }
-        header.pod = (upstream.pods.wait_for(header.client.ip(), upstream.process.now())).await;
+
+        header.caller = Some(upstream.pods.complete(&caller, &upstream.process).await);
+        if header.pod == ClientPod::Pending {
+            header.pod = upstream.pods.name(caller.address);
+        }
     }
 
     open_in_best_tunnel(upstream, port, destination, header).await

@@ -25,11 +25,13 @@ impl Spares {
         });
     }
 
-    /// Access rules have judged the client of the probe, so no other client gets its connection.
+    /// Access rules and NetworkPolicies have judged the client of the probe, so no other client gets its connection.
     pub(super) fn take(&self, route: &Route) -> Option<BackendConnection> {
         let fits = |(probed, connection): &(Arc<Route>, BackendConnection)| {
-            let is_same_client =
-                route.source.is_none() && route.client.ip() == probed.client.ip() && route.pod == probed.pod;
+            let is_same_client = route.source.is_none()
+                && route.client.ip() == probed.client.ip()
+                && route.pod == probed.pod
+                && route.caller == probed.caller;
             let is_same_target =
                 route.callee.service() == probed.callee.service() && route.hostname == probed.hostname;
             is_same_client && is_same_target && route.attempts.contains(&connection.attempt)

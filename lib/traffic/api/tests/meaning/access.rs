@@ -5,6 +5,7 @@ mod authorizers;
 mod foreign;
 mod laws;
 mod own;
+mod sources;
 mod spellings;
 mod world;
 

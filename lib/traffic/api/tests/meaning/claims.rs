@@ -23,7 +23,7 @@ fn allows(kind: Kind, rule: &Value) -> bool {
         services: Vec::new(),
     };
     let call = Call {
-        from: [192, 0, 2, 1].into(),
+        from: std::net::IpAddr::from([192, 0, 2, 1]).into(),
         to: ([10, 0, 0, 1], PORT).into(),
         request: Some(&Get::new("/")),
     };

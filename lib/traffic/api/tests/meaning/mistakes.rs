@@ -410,7 +410,7 @@ fn incoming(policies: &Policies, pod: &str) -> Vec<String> {
 
 fn allows(rules: &Rules, port: u16, request: &Get<'_>) -> bool {
     let call = Call {
-        from: [192, 0, 2, 1].into(),
+        from: std::net::IpAddr::from([192, 0, 2, 1]).into(),
         to: ([10, 0, 0, 1], port).into(),
         request: Some(request),
     };

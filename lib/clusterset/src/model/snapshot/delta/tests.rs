@@ -145,6 +145,7 @@ fn interest_covers_namespaces_and_single_services() {
             services: services.iter().map(|text| key(text)).collect(),
             policies: false,
             cluster_services: false,
+            listeners: Default::default(),
         };
         assert_eq!(interest.covers(&key(service)), covered, "{interest:?} {service}");
     };

@@ -146,7 +146,7 @@ proptest! {
         let objects: Vec<Object> = objects.iter().enumerate().map(|(at, (kind, spec))| read(*kind, spec, &at.to_string())).collect();
         let rules = rules(&objects);
         let previewed = with_call(call, |caller, call| {
-            preview(&rules, caller, call.to.port(), call.request.map(|request| request.method()))
+            preview(&rules, caller, call.from, call.to.port(), call.request.map(|request| request.method()))
         });
         match previewed {
             Preview::Allowed => prop_assert!(is_allowed(&objects, call)),

@@ -160,7 +160,7 @@ pub(super) fn with_call<T>(text: &str, judge: impl FnOnce(&Caller, Call<'_>) -> 
     let token = sent.headers.remove("token");
     let token = token.map(|claims| Arc::new(serde_json::from_str(&claims).unwrap()));
     let call = Call {
-        from: "10.1.0.7".parse().unwrap(),
+        from: std::net::IpAddr::from([10, 1, 0, 7]).into(),
         to: "10.1.0.8:8080".parse().unwrap(),
         request: (sent.method != "TCP").then_some(&sent),
     };

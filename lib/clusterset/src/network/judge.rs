@@ -1,0 +1,379 @@
+//! Decides whether NetworkPolicies allow a call that a gateway carries.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use super::{Block, Direction, Network, Party, Peer, PodPort, Policy, PolicyName, Rule, Selector, Site};
+use crate::Namespace;
+use crate::model::endpoint::Protocol;
+use crate::model::pods::{Labels, Pod};
+
+/// The original caller of a flow, as the gateway of its cluster describes it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Caller {
+    /// Its address in its own cluster.
+    pub address: IpAddr,
+    /// The namespace of its pod. None if it has no known pod.
+    pub namespace: Option<Namespace>,
+    /// The labels of its pod, if they are known.
+    pub labels: Option<Labels>,
+    /// What its egress policies allow. None if they allow the whole service.
+    pub egress: Option<Egress>,
+    /// Whether it may be a new pod. Its gateway then waits for that pod after a refusal, and asks again.
+    pub is_pending: bool,
+}
+
+impl Caller {
+    /// A caller without a known pod. It matches no selector.
+    #[must_use]
+    pub fn unknown(address: IpAddr) -> Self {
+        Self {
+            address,
+            namespace: None,
+            labels: None,
+            egress: None,
+            is_pending: false,
+        }
+    }
+}
+
+/// The egress rules of a caller, as far as they can concern one service.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Egress {
+    /// The policy that a denial names.
+    pub policy: PolicyName,
+    /// They read as the rules of a policy in the namespace of the service.
+    pub rules: Vec<Rule>,
+}
+
+impl Egress {
+    /// The denial of a call that no rule allows.
+    #[must_use]
+    pub fn denial(&self) -> Denial {
+        Denial {
+            direction: Direction::Egress,
+            policy: self.policy.clone(),
+        }
+    }
+}
+
+/// The port of the gateway that a client has connected to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Entry {
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// Its number.
+    pub port: u16,
+}
+
+/// A call that a gateway is about to connect to an endpoint of its cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct Call<'a> {
+    /// Who calls.
+    pub caller: &'a Caller,
+    /// Whether the caller's address has the same meaning here. Clusters of different networks can have equal ranges.
+    pub shares_network: bool,
+    /// The namespace of the service.
+    pub namespace: &'a Namespace,
+    /// The protocol.
+    pub protocol: Protocol,
+    /// The endpoint.
+    pub to: SocketAddr,
+}
+
+/// Why a call is refused. Policies only allow, so it names the one that comes closest to a rule for this call.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Denial {
+    /// Whether the policy restricts the called pod or the caller.
+    pub direction: Direction,
+    /// The policy, in the cluster of that pod.
+    pub policy: PolicyName,
+}
+
+impl fmt::Display for Denial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.direction {
+            Direction::Ingress => write!(f, "NetworkPolicy {} does not admit the caller", self.policy),
+            Direction::Egress => write!(
+                f,
+                "the caller's NetworkPolicy {} does not allow the call",
+                self.policy
+            ),
+        }
+    }
+}
+
+/// The policies that a gateway must apply to one pod in one direction.
+struct Restriction<'n> {
+    /// The policy that a denial names.
+    name: &'n PolicyName,
+    rules: Vec<&'n Rule>,
+}
+
+impl Network {
+    /// Describes `pod`, which has connected from `address` to `entry`, for a call to a service in `namespace`.
+    #[must_use]
+    pub fn caller(&self, address: IpAddr, pod: &Pod, entry: Entry, namespace: &Namespace) -> Caller {
+        Caller {
+            address,
+            namespace: Some(pod.namespace().clone()),
+            labels: Some(pod.labels.clone()),
+            egress: self.egress(address, pod, entry, namespace),
+            is_pending: false,
+        }
+    }
+
+    /// Decides about `call` as a network plugin would, if the caller's pod were in this cluster.
+    ///
+    /// # Errors
+    /// The policy that denies the call.
+    pub fn judge(&self, call: Call<'_>) -> Result<(), Denial> {
+        // No policy keeps a pod from calling itself.
+        if call.shares_network && call.caller.address == call.to.ip() {
+            return Ok(());
+        }
+
+        let pod = self.pods.get(&call.to.ip()).map(|pod| &**pod);
+        let port = PodPort {
+            protocol: call.protocol,
+            number: call.to.port(),
+            names: pod.map_or(&[], |pod| &pod.ports),
+        };
+
+        self.judge_egress(call, pod, port)?;
+        pod.map_or(Ok(()), |pod| self.judge_ingress(call, pod, port))
+    }
+
+    /// Decides about a call between two addresses of this cluster, as its network plugin does.
+    ///
+    /// # Errors
+    /// The policy that denies the call.
+    pub fn judge_directly(&self, from: IpAddr, protocol: Protocol, to: SocketAddr) -> Result<(), Denial> {
+        let port = PodPort {
+            protocol,
+            number: to.port(),
+            names: self.pods.get(&to.ip()).map_or(&[], |pod| &pod.ports),
+        };
+        let ends = [
+            (Direction::Egress, from, to.ip()),
+            (Direction::Ingress, to.ip(), from),
+        ];
+
+        for (direction, own, other) in ends.into_iter().filter(|_| from != to.ip()) {
+            let Some(pod) = self.pods.get(&own) else {
+                continue;
+            };
+            let is_in_block = |block: &Block| block.contains(other);
+            let party = self.party(self.pods.get(&other).map(|pod| &**pod), &is_in_block);
+
+            let policies = Vec::from_iter(self.policies_of(pod, direction));
+            let mut rules = policies.iter().flat_map(|(.., rules)| *rules);
+            if let Some((.., name)) = policies
+                .iter()
+                .map(|(name, policy, rules)| rank(name, policy, rules))
+                .min()
+                && !rules.any(|rule| rule.allows(pod.namespace(), &party, port))
+            {
+                let policy = name.clone();
+                return Err(Denial { direction, policy });
+            }
+        }
+        Ok(())
+    }
+
+    /// The first policy whose egress rules the gateway must apply to some pods. Any new pod may be among them.
+    #[must_use]
+    pub fn first_egress_policy(&self, entry: Entry) -> Option<&PolicyName> {
+        let site = self.site.as_deref()?;
+        let port = gateway_port(site, entry);
+        let is_in_block = |block: &Block| site.is_gateway_in(block);
+        let gateway = self.party(Some(&site.gateway), &is_in_block);
+
+        let mut policies = self
+            .policies
+            .iter()
+            .filter(|(_, policy)| !policy.admits_any_caller);
+        let found = policies.find(|(name, policy)| {
+            let mut rules = policy.egress.iter().flatten();
+            rules.any(|rule| rule.allows(&name.namespace, &gateway, port))
+        });
+        found.map(|(name, _)| name)
+    }
+
+    /// The policies that restrict `pod` in `direction`, with their rules.
+    pub fn policies_of<'n>(
+        &'n self,
+        pod: &Pod,
+        direction: Direction,
+    ) -> impl Iterator<Item = (&'n PolicyName, &'n Policy, &'n [Rule])> {
+        let first = PolicyName {
+            namespace: pod.namespace().clone(),
+            name: Box::default(),
+        };
+        let of_namespace = self
+            .policies
+            .range(first..)
+            .take_while(|(name, _)| name.namespace == *pod.namespace());
+
+        of_namespace.filter_map(move |(name, policy)| {
+            let rules = policy.rules(direction)?;
+            policy
+                .pods
+                .matches(&pod.labels)
+                .then_some((name, &**policy, rules))
+        })
+    }
+
+    fn judge_egress(&self, call: Call<'_>, pod: Option<&Pod>, port: PodPort<'_>) -> Result<(), Denial> {
+        let Some(egress) = &call.caller.egress else {
+            return Ok(());
+        };
+
+        // An endpoint that is no pod, such as a managed database, has the same address for every cluster.
+        let has_same_address = call.shares_network || pod.is_none();
+        let is_in_block = |block: &Block| has_same_address && block.contains(call.to.ip());
+        let callee = self.party(pod, &is_in_block);
+
+        if egress
+            .rules
+            .iter()
+            .any(|rule| rule.allows(call.namespace, &callee, port))
+        {
+            return Ok(());
+        }
+        Err(egress.denial())
+    }
+
+    fn judge_ingress(&self, call: Call<'_>, pod: &Pod, port: PodPort<'_>) -> Result<(), Denial> {
+        let Some(restriction) = self.restriction(pod, Direction::Ingress, port) else {
+            return Ok(());
+        };
+
+        let Call { caller, to, .. } = call;
+        // A caller of another network could have any address of its kind here.
+        let is_in_block = |block: &Block| {
+            if call.shares_network {
+                return block.contains(caller.address);
+            }
+            self.has_all_pods(block, to.ip())
+                && (caller.namespace.is_some() || self.has_all_nodes(block, to.ip()))
+        };
+        let party = Party {
+            namespace: caller.namespace.as_ref().map(|name| (name, self.labels_of(name))),
+            labels: caller.labels.as_ref(),
+            is_in_block: &is_in_block,
+        };
+
+        if restriction
+            .rules
+            .iter()
+            .any(|rule| rule.allows(pod.namespace(), &party, port))
+        {
+            return Ok(());
+        }
+        Err(Denial {
+            direction: Direction::Ingress,
+            policy: restriction.name.clone(),
+        })
+    }
+
+    /// Only the exporter knows the labels and ports of its pods. So this resolves the namespaces, and leaves the rest to it.
+    fn egress(&self, address: IpAddr, pod: &Pod, entry: Entry, namespace: &Namespace) -> Option<Egress> {
+        let port = gateway_port(self.site.as_deref()?, entry);
+        let restriction = self.restriction(pod, Direction::Egress, port)?;
+        let callee = Party {
+            namespace: Some((namespace, self.labels_of(namespace))),
+            labels: None,
+            is_in_block: &|_| false,
+        };
+
+        let resolve = |peer: &Peer| match peer {
+            Peer::Pods { namespaces, pods } if callee.is_in(namespaces.as_ref(), pod.namespace()) => {
+                let pods = pods.clone();
+                vec![Peer::Pods {
+                    namespaces: None,
+                    pods,
+                }]
+            }
+            Peer::Pods { .. } => Vec::new(),
+            Peer::Block(block) if self.has_all_pods(block, address) => vec![peer.clone(), every_pod()],
+            Peer::Block(_) => vec![peer.clone()],
+        };
+
+        let mut rules = Vec::new();
+        for rule in restriction.rules {
+            if *rule == Rule::default() {
+                return None;
+            }
+
+            let peers: Vec<Peer> = rule.peers.iter().flat_map(resolve).collect();
+            if rule.peers.is_empty() || !peers.is_empty() {
+                let ports = rule.ports.clone();
+                rules.push(Rule { peers, ports });
+            }
+        }
+
+        let policy = restriction.name.clone();
+        Some(Egress { policy, rules })
+    }
+
+    /// None if the gateway has nothing to apply: no policy admits it at `port`, or one admits all its callers.
+    fn restriction(&self, pod: &Pod, direction: Direction, port: PodPort<'_>) -> Option<Restriction<'_>> {
+        let site = self.site.as_deref()?;
+        let is_in_block = |block: &Block| site.is_gateway_in(block);
+        let gateway = self.party(Some(&site.gateway), &is_in_block);
+
+        let (admitting, others): (Vec<_>, Vec<_>) =
+            self.policies_of(pod, direction).partition(|(.., rules)| {
+                rules
+                    .iter()
+                    .any(|rule| rule.allows(pod.namespace(), &gateway, port))
+            });
+        let (first, ..) = admitting.first()?;
+        if admitting.iter().any(|(_, policy, _)| policy.admits_any_caller) {
+            return None;
+        }
+
+        let closest = others
+            .iter()
+            .map(|(name, policy, rules)| rank(name, policy, rules))
+            .min();
+        Some(Restriction {
+            name: closest.map_or(first, |(.., name)| name),
+            rules: admitting
+                .iter()
+                .chain(&others)
+                .flat_map(|(.., rules)| *rules)
+                .collect(),
+        })
+    }
+
+    fn party<'a>(&self, pod: Option<&'a Pod>, is_in_block: &'a dyn Fn(&Block) -> bool) -> Party<'a> {
+        Party {
+            namespace: pod.map(|pod| (pod.namespace(), self.labels_of(pod.namespace()))),
+            labels: pod.map(|pod| &pod.labels),
+            is_in_block,
+        }
+    }
+}
+
+/// The lowest rank is named in a denial. Users look for the policy that lists the allowed calls of a pod, and not for the default of
+/// its namespace.
+fn rank<'n>(name: &'n PolicyName, policy: &Policy, rules: &[Rule]) -> (bool, bool, &'n PolicyName) {
+    (rules.is_empty(), policy.pods.is_empty(), name)
+}
+
+fn gateway_port(site: &Site, entry: Entry) -> PodPort<'_> {
+    PodPort {
+        protocol: entry.protocol,
+        number: entry.port,
+        names: &site.gateway.ports,
+    }
+}
+
+fn every_pod() -> Peer {
+    Peer::Pods {
+        namespaces: Some(Selector::default()),
+        pods: Selector::default(),
+    }
+}
