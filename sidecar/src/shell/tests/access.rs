@@ -253,7 +253,7 @@ async fn rules_are_about_the_caller_for_whom_a_gateway_connects() {
 async fn a_rule_can_accept_the_pod_that_a_gateway_has_found_by_its_address() {
     let world = World::new();
     let (application, _) = server("application", 0).await;
-    let mut site = Site::start_with(&world, Some((application, Mode::Strict)));
+    let mut site = Site::start_with(&world, Some((application, Mode::Permissive)));
     let from =
         json!([{ "cluster": "gke", "namespace": "jobs", "proof": "Address" }, { "namespace": "shop" }]);
     with_rules(&mut site, "Allow", json!([{ "from": from, "methods": ["GET"] }])).await;
@@ -272,6 +272,26 @@ async fn a_rule_can_accept_the_pod_that_a_gateway_has_found_by_its_address() {
     log::wait_for(&["call denied", "by_address", "shop/unproven"]).await;
     site.wait_for_admin("/calls", r#""by_address":"jobs/report""#)
         .await;
+}
+
+#[tokio::test]
+async fn strict_refuses_a_client_without_mtls_behind_a_gateway_unless_a_rule_names_its_pod() {
+    let world = World::new();
+    let (application, _) = server("application", 0).await;
+    let mut site = Site::start_with(&world, Some((application, Mode::Strict)));
+    let from = json!([{ "namespace": "jobs", "proof": "Address" }]);
+    with_rules(&mut site, "Allow", json!([{ "from": from }, { "paths": ["/open"] }])).await;
+    let gateway = world.identity("home", "role/gateway");
+    for (caller, expected) in [
+        ("ns/shop/sa/web", "HTTP/1.1 200"),
+        ("role/gateway jobs/report", "HTTP/1.1 200"),
+        ("role/gateway shop/unproven", "HTTP/1.1 403"),
+        ("role/gateway", "HTTP/1.1 403"),
+    ] {
+        let mut stream = for_other(&site, &gateway, caller).await.unwrap();
+        let answer = request(&mut stream, "GET /open HTTP/1.1").await;
+        assert!(answer.starts_with(expected), "{caller}: {answer}");
+    }
 }
 
 #[tokio::test]

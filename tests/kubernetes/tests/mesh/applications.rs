@@ -105,12 +105,17 @@ fn postgres_asks_other_pods_for_a_password(one: &Cluster, two: &Cluster) {
         &psql("secret", "postgres"),
         &format!("from {}", address(one, "redis-0")),
     );
-    for (cluster, pod, host) in [
-        (one, "redis-0", "postgres"),
-        (two, "plain", "postgres.shop.svc.clusterset.local"),
-    ] {
-        await_output(cluster, pod, &psql("", host), "no password supplied");
-    }
+    await_output(one, "redis-0", &psql("", "postgres"), "no password supplied");
+
+    // A pod without a sidecar needs optional mTLS, also behind a gateway.
+    let remote = psql("", "postgres.shop.svc.clusterset.local");
+    await_output(two, "plain", &remote, "server closed the connection");
+    let optional = json!({
+        "apiVersion": "mesh.tombolo.io/v1alpha1", "kind": "AccessPolicy", "metadata": { "name": "postgres", "namespace": "shop" },
+        "spec": { "targetRefs": [{ "kind": "Service", "name": "postgres" }], "mtls": "Permissive" },
+    });
+    apply(one, &optional.to_string());
+    await_output(two, "plain", &remote, "no password supplied");
 }
 
 fn redis_fails_over(cluster: &Cluster) {
@@ -135,7 +140,7 @@ fn rollouts_fail_no_request<'c>(one: &'c Cluster, two: &Cluster) -> Callers<'c> 
     let meshed = Callers::with_options(one, "callers", "enabled", POST, local);
     let far = Callers::with_options(two, "callers", "enabled", POST, remote);
     let plain = Callers::with_options(one, "outsiders", "disabled", POST, &format!("{local}:81"));
-    let plain_far = Callers::with_options(two, "outsiders", "disabled", POST, remote);
+    let plain_far = Callers::with_options(two, "outsiders", "disabled", POST, &format!("{remote}:81"));
     let check = |name: &str, callers: &Callers<'_>| {
         let failed = callers.failures_after_start();
         println!("{name}: {} requests, failed: {failed:?}", callers.count());

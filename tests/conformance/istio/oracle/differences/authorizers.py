@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from ..authorizers import providers_of
-from ..case import EDGE, Outcome, Request, specs_of, with_headers
+from ..case import EDGE, Object, Outcome, Request, specs_of, with_headers
 from ..istio import Answer, Ask, Istio, Question
 
 
@@ -64,7 +64,7 @@ def has_token(ask: Ask, question: Question, request: Request) -> bool:
 
 def is_beside_http_authorizer(ask: Ask, answer: Answer) -> bool:
     """Whether an authorizer over HTTP would be asked if its rules matched."""
-    objects = [
+    objects: list[Object] = [
         {**one, "spec": {**one["spec"], "rules": [{}]}} if "provider" in one["spec"] else one
         for one in answer.question.objects
         if one["spec"].get("provider", {}).get("name") != "missing"
