@@ -280,7 +280,12 @@ async fn strict_refuses_a_client_without_mtls_behind_a_gateway_unless_a_rule_nam
     let (application, _) = server("application", 0).await;
     let mut site = Site::start_with(&world, Some((application, Mode::Strict)));
     let from = json!([{ "namespace": "jobs", "proof": "Address" }]);
-    with_rules(&mut site, "Allow", json!([{ "from": from }, { "paths": ["/open"] }])).await;
+    with_rules(
+        &mut site,
+        "Allow",
+        json!([{ "from": from }, { "paths": ["/open"] }]),
+    )
+    .await;
     let gateway = world.identity("home", "role/gateway");
     for (caller, expected) in [
         ("ns/shop/sa/web", "HTTP/1.1 200"),

@@ -15,7 +15,9 @@ use crate::{TIMEOUT, apply, get, run};
 
 pub(super) const POD_RANGE: &str = "10.1.0.0/16";
 pub(super) const FIRST_PORT: u16 = 8100;
-const PORTS: Range<u16> = FIRST_PORT..FIRST_PORT + super::DRAINED.end;
+/// No case uses this port. A sidecar keeps its connections, and they outlive a new policy on every path.
+const START_PORT: u16 = FIRST_PORT - 1;
+const PORTS: Range<u16> = START_PORT..FIRST_PORT + super::DRAINED.end;
 
 /// `meshed` has a sidecar.
 pub(super) const SERVERS: [&str; 2] = ["plain", "meshed"];
@@ -146,7 +148,7 @@ impl Stage {
             }
         }
 
-        let ways = SERVERS.map(|server| own_url(&format!("{server}-away"), FIRST_PORT));
+        let ways = SERVERS.map(|server| own_url(&format!("{server}-away"), START_PORT));
         for caller in CALLERS {
             self.await_served(self.one(), caller, &ways);
         }
