@@ -1,6 +1,6 @@
 //! What the access rules of its backends do to a request.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use tombolo_clusterset::model::endpoint::Protocol;
@@ -16,7 +16,10 @@ use super::files::{Files, UNKNOWN_PORT};
 use super::in_snapshot;
 use super::network::{self, Member, Sample};
 use super::request::{Caller, FirstHop, RequestDescription};
-use super::verdict::{ExplainedBackend, ExplainedRequest};
+use super::verdict::{ExplainedBackend, ExplainedRequest, NETWORK_POLICY};
+
+/// The address of a caller that does not run.
+const NOWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// A request and what is known around it.
 #[derive(Debug)]
@@ -37,6 +40,8 @@ pub(crate) struct AccessQuery<'a> {
 enum Obstacle {
     /// With the status, the object, and the reason.
     Denied(u16, String, String),
+    /// A sentence about NetworkPolicies that may deny the request.
+    Doubt(String),
     /// The rule that asks an authorizer.
     Asked(String),
     /// This object denies the request at some of the pods that the files allow for.
@@ -61,8 +66,13 @@ pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &AccessQuery<'
             .as_ref()
             .map(|cluster| format!(" in {cluster}"))
             .unwrap_or_default();
-        let sentence = match asked.in_network(backend).or_else(|| asked.at(backend)) {
+        let obstacle = match asked.in_network(backend) {
+            Some(doubt @ Obstacle::Doubt(_)) => asked.at(backend).or(Some(doubt)),
+            denial => denial.or_else(|| asked.at(backend)),
+        };
+        let sentence = match obstacle {
             None => continue,
+            Some(Obstacle::Doubt(sentence)) => sentence,
             Some(Obstacle::Asked(rule)) => {
                 format!("{}{place} asks an external authorizer ({rule})", backend.service)
             }
@@ -104,49 +114,75 @@ pub(crate) fn add_access(explained: &mut ExplainedRequest, asked: &AccessQuery<'
 }
 
 impl AccessQuery<'_> {
-    /// The NetworkPolicy by which a gateway denies the call. Without labels, the caller is any pod of its account.
+    /// What NetworkPolicies do to the call. Without labels, the caller is any pod of its account.
     fn in_network(&self, backend: &ExplainedBackend) -> Option<Obstacle> {
         let service = ServiceKey::parse(&backend.service).ok()?;
-        let exporter = network::find(self.members, &backend.cluster.as_ref()?.parse().ok()?)?;
-        let port = exporter
-            .snapshot
-            .exports
-            .get(&service)?
-            .spec
-            .port(Protocol::Tcp, backend.port)?;
-        if !self.passes_gateway(Some(&exporter.snapshot)) {
-            return None;
-        }
+        let cluster: ClusterId = backend.cluster.as_ref()?.parse().ok()?;
+        let importer = network::find(self.members, self.from);
+        let Some(exporter) = network::find(self.members, &cluster) else {
+            let doubt =
+                format!("NetworkPolicies were not applied to the calls to {cluster}; add its --context");
+            return (!importer?.network.policies.is_empty()).then_some(Obstacle::Doubt(doubt));
+        };
+        let export = exporter.snapshot.exports.get(&service)?;
+        let port = export.spec.port(Protocol::Tcp, backend.port)?;
 
-        let importer = network::find(self.members, self.from).unwrap_or(exporter);
-        let nowhere = Ipv4Addr::UNSPECIFIED.into();
+        let importer = importer.unwrap_or(exporter);
         let described = PodAccount::new(self.caller.namespace.as_str(), &self.caller.account)
             .ok()
+            .filter(|_| !exporter.snapshot.is_machine_for_kubernetes(self.from))
             .map(|account| Pod {
                 labels: Labels::new(&self.caller.labels),
                 ..Pod::new(account)
             });
+        let samples = described
+            .as_ref()
+            .map(|pod| self.samples(importer, pod))
+            .unwrap_or_default();
 
-        let caller = match described.filter(|_| !exporter.snapshot.is_machine_for_kubernetes(self.from)) {
-            None => NetworkCaller::unknown(nowhere),
-            Some(pod) => {
-                let running = importer.samples_of(&pod.account).first().copied();
-                let sample = running
-                    .filter(|_| self.caller.labels.is_empty())
-                    .unwrap_or(Sample {
-                        address: running.map_or(nowhere, |running| running.address),
-                        pod: &pod,
-                    });
-                importer.caller(sample, self.caller.first_hop == FirstHop::Sidecar, &service, port)
-            }
-        };
+        if !self.passes_gateway(Some(&exporter.snapshot)) {
+            let mut samples = samples.into_iter().filter(|_| cluster == *self.from);
+            let denial = samples.find_map(|sample| exporter.direct_denial_of(sample, &service, port))?;
+            let doubt = format!("the network plugin of {cluster} may drop the call: {denial}");
+            return Some(Obstacle::Doubt(doubt));
+        }
 
-        let denial = exporter.denial(self.from, &caller, &service, port)?;
+        let has_sidecar = self.caller.first_hop == FirstHop::Sidecar;
+        let describe = |sample| importer.caller(sample, has_sidecar, &service, port);
+        let mut callers: Vec<NetworkCaller> = samples.into_iter().map(describe).collect();
+        if callers.is_empty() {
+            callers.push(NetworkCaller::unknown(NOWHERE));
+        }
+
+        let denials: Vec<_> = callers
+            .iter()
+            .filter_map(|caller| exporter.denial(self.from, caller, &service, port))
+            .collect();
+        let denial = denials.first()?;
+        if denials.len() < callers.len() {
+            let doubt = format!(
+                "{service} in {cluster} denies some pods of this account: {denial}; choose one with --label"
+            );
+            return Some(Obstacle::Doubt(doubt));
+        }
         Some(Obstacle::Denied(
             403,
-            format!("NetworkPolicy/{}", denial.policy),
+            format!("{NETWORK_POLICY}{}", denial.policy),
             denial.to_string(),
         ))
+    }
+
+    /// The pods of `importer` that stand for the `described` one.
+    fn samples<'p>(&self, importer: &'p Member, described: &'p Pod) -> Vec<Sample<'p>> {
+        let running = importer.samples_of(&described.account);
+        if self.caller.labels.is_empty() && !running.is_empty() {
+            return running;
+        }
+
+        vec![Sample {
+            address: running.first().map_or(NOWHERE, |running| running.address),
+            pod: described,
+        }]
     }
 
     fn at(&self, backend: &ExplainedBackend) -> Option<Obstacle> {

@@ -153,6 +153,20 @@ impl Member {
         of_all(endpoints.map(|to| self.network.judge_directly(from, port.protocol, to)))
     }
 
+    /// The same for `sample`, which need not run.
+    pub(crate) fn direct_denial_of(
+        &self,
+        sample: Sample<'_>,
+        service: &ServiceKey,
+        port: &ServicePort,
+    ) -> Option<Denial> {
+        let mut network = Network::clone(&self.network);
+        network.pods.insert(sample.address, sample.pod.clone().into());
+
+        let endpoints = self.endpoints(service, port).into_iter();
+        of_all(endpoints.map(|to| network.judge_directly(sample.address, port.protocol, to)))
+    }
+
     /// The address of the gateway.
     pub(crate) fn gateway(&self) -> Option<IpAddr> {
         self.network.site.as_ref()?.gateway_addresses.first().copied()

@@ -20,6 +20,9 @@ use tombolo_traffic_api::Policies;
 use super::files::Files;
 use super::request::RequestDescription;
 
+/// How the name of a NetworkPolicy begins in `decided_by`.
+pub(crate) const NETWORK_POLICY: &str = "NetworkPolicy/";
+
 /// What happens to a request. JSON kind `request`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct ExplainedRequest {
@@ -445,6 +448,14 @@ pub(crate) fn text_of(proxy: &str, explained: &ExplainedRequest) -> String {
         }
         ("passed", _) => {
             "No rule concerns this port. The request is sent to the service that was called.".to_owned()
+        }
+        ("denied", _)
+            if explained
+                .decided_by
+                .first()
+                .is_some_and(|object| object.starts_with(NETWORK_POLICY)) =>
+        {
+            "A NetworkPolicy denies the request. The client gets 403 or a reset.".to_owned()
         }
         ("denied", Some(status)) => format!("Access rules deny the request. The client gets {status}."),
         ("redirected", Some(status)) => {

@@ -82,7 +82,10 @@ fn an_upgrade_asks_before_it_refuses_a_stranger_and_fails_no_allowed_call() {
         &stage,
         &[&request[..], &["--without-sidecar", "--label=app=stranger"]].concat(),
     );
-    assert!(explained.contains("NetworkPolicy shop/"), "{explained}");
+    assert!(
+        explained.starts_with("A NetworkPolicy denies") && explained.contains("NetworkPolicy shop/"),
+        "{explained}"
+    );
 }
 
 #[test]
