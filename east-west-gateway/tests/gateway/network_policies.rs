@@ -267,6 +267,13 @@ async fn a_pod_without_a_reported_address_does_not_avoid_its_egress_policy() {
     clusters.await_served([true, false, true]).await;
 
     assert!(!clusters.is_served(NEW, REMOTE).await);
+
+    clusters.apply("stranger", &egress("stranger", "ledger"));
+    clusters.await_served([true; 3]).await;
+    assert!(
+        clusters.is_served(NEW, REMOTE).await,
+        "its policy allows the call"
+    );
 }
 
 #[tokio::test]

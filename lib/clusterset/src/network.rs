@@ -80,12 +80,9 @@ impl Network {
             && self.age == other.age
     }
 
-    /// The labels of `namespace`. If this cluster lacks it, it has only the label that Kubernetes gives each namespace.
+    /// The labels of `namespace`, if this cluster has it.
     #[must_use]
-    pub fn labels_of(&self, namespace: &Namespace) -> Labels {
-        match self.namespaces.get(namespace) {
-            Some(labels) => Labels::clone(labels),
-            None => Labels::new([("kubernetes.io/metadata.name", namespace)]),
-        }
+    pub fn labels_of(&self, namespace: &Namespace) -> Option<&Labels> {
+        self.namespaces.get(namespace).map(Arc::as_ref)
     }
 }

@@ -517,6 +517,7 @@ impl Gateway {
         self.rules
             .admit(&self.upstream, &opening.arrival, caller, id, &mut attempts)
             .await?;
+        let judged = self.rules.judged(&self.upstream, &opening.arrival, id, judged);
         Ok((attempts, judged))
     }
 

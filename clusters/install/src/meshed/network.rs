@@ -109,8 +109,9 @@ pub fn block_server(
     server: &MeshServer,
     port: ServerPort,
 ) -> bool {
+    let namespace_labels = pods::Labels::new(&server.namespace_labels);
     let party = Party {
-        namespace: Some((system, pods::Labels::new(&server.namespace_labels))),
+        namespace: Some((system, Some(&namespace_labels))),
         labels: Some(&pods::Labels::new(&server.pod_labels)),
         is_in_block: &|block| server.ips.is_empty() || server.ips.iter().any(|ip| block.contains(*ip)),
     };

@@ -89,10 +89,14 @@ fn denial(network: &Network, client: &str, is_local: bool) -> Option<String> {
         None => Caller::unknown(address),
     };
 
+    denial_of(network, &caller, is_local)
+}
+
+fn denial_of(network: &Network, caller: &Caller, is_local: bool) -> Option<String> {
     let verdict = network.judge(Call {
-        caller: &caller,
+        caller,
         shares_network: is_local,
-        namespace: &namespace,
+        namespace: &"shop".parse().unwrap(),
         protocol: Protocol::Tcp,
         to: SocketAddr::new(LEDGER.parse().unwrap(), 8080),
     });
@@ -158,6 +162,56 @@ fn ingress_rules_apply_to_the_original_caller() {
             served(&[("a", &policy), ("clusterset", FROM_TOMBOLO)]),
             expected,
             "{rule}"
+        );
+    }
+}
+
+#[test]
+fn a_namespace_that_the_called_cluster_lacks_has_the_labels_of_the_callers_cluster() {
+    for (requirement, with_labels, without_labels) in [
+        ("{key: team, operator: In, values: [finance]}", true, false),
+        ("{key: team, operator: NotIn, values: [finance]}", false, false),
+        ("{key: team, operator: NotIn, values: [sales]}", true, false),
+    ] {
+        let policy =
+            format!("ingress: [{{from: [{{namespaceSelector: {{matchExpressions: [{requirement}]}}}}]}}]");
+        let mut network = network(&[("clusterset", FROM_TOMBOLO), ("ledger", &policy)]);
+        let address = REPORT.parse().unwrap();
+        let known = network.caller(address, &network.pods[&address], ENTRY, &"shop".parse().unwrap());
+        let unknown = Caller {
+            namespace_labels: None,
+            ..known.clone()
+        };
+
+        network.namespaces.clear();
+        let served = [known, unknown].map(|caller| denial_of(&network, &caller, false).is_none());
+        assert_eq!(served, [with_labels, without_labels], "{requirement}");
+    }
+}
+
+#[test]
+fn an_exception_holds_for_a_caller_whose_address_no_pod_of_the_called_cluster_has() {
+    let policy = "ingress: [{from: [{ipBlock: {cidr: 0.0.0.0/0, except: [10.1.0.99/32]}}]}]";
+    let network = network(&[("clusterset", FROM_TOMBOLO), ("ledger", policy)]);
+
+    let served = ["10.1.0.98", "10.1.0.99"].map(|client| denial(&network, client, false).is_none());
+    assert_eq!(served, [true, false]);
+}
+
+#[test]
+fn a_block_matches_the_client_of_another_clusters_load_balancer_by_its_address() {
+    for (block, expected) in [
+        ("{cidr: 203.0.113.7/32}", true),
+        ("{cidr: 203.0.113.8/32}", false),
+        ("{cidr: 0.0.0.0/0, except: [10.0.0.0/8]}", true),
+        ("{cidr: 0.0.0.0/0, except: [203.0.113.7/32]}", false),
+    ] {
+        let policy = format!("ingress: [{{from: [{{ipBlock: {block}}}]}}]");
+        let network = network(&[("clusterset", FROM_TOMBOLO), ("ledger", &policy)]);
+        assert_eq!(
+            denial(&network, "203.0.113.7", false).is_none(),
+            expected,
+            "{block}"
         );
     }
 }

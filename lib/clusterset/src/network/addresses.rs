@@ -68,11 +68,17 @@ impl Network {
             return true;
         };
 
-        self.pods.contains_key(&address)
-            || self.is_node(address)
-            || site.pod_range_of(address).is_some()
+        self.is_own(address)
             || site.client_ranges.iter().any(|range| range.contains(&address))
             || site.public_services.contains(service)
+    }
+
+    /// Whether `address` is one for the pods or nodes of this cluster.
+    pub(super) fn is_own(&self, address: IpAddr) -> bool {
+        let site = self.site.as_ref();
+        self.pods.contains_key(&address)
+            || self.is_node(address)
+            || site.is_some_and(|site| site.pod_range_of(address).is_some())
     }
 
     /// The starting pods that may have `address`, with their ids.

@@ -15,6 +15,8 @@ pub struct Caller {
     pub address: IpAddr,
     /// The namespace of its pod. None if it has no known pod.
     pub namespace: Option<Namespace>,
+    /// The labels of that namespace in the caller's cluster. They count where the called cluster lacks the namespace.
+    pub namespace_labels: Option<Labels>,
     /// The labels of its pod, if they are known.
     pub labels: Option<Labels>,
     /// What its egress policies allow. None if they allow the whole service.
@@ -30,6 +32,7 @@ impl Caller {
         Self {
             address,
             namespace: None,
+            namespace_labels: None,
             labels: None,
             egress: None,
             is_pending: false,
@@ -117,6 +120,7 @@ impl Network {
         Caller {
             address,
             namespace: Some(pod.namespace().clone()),
+            namespace_labels: self.labels_of(pod.namespace()).cloned(),
             labels: Some(pod.labels.clone()),
             egress: self.egress(address, pod, entry, namespace),
             is_pending: false,
@@ -250,16 +254,21 @@ impl Network {
         };
 
         let Call { caller, to, .. } = call;
-        // A caller of another network could have any address of its kind here.
+        // The client of a load balancer has the same address for every cluster.
+        let is_outside = caller.namespace.is_none() && !self.is_own(caller.address);
+        // A pod or node of another network could have any address of its kind here. But an exception for its address still holds.
         let is_in_block = |block: &Block| {
-            if call.shares_network {
+            if call.shares_network || (is_outside && block.contains(caller.address)) {
                 return block.contains(caller.address);
             }
-            self.has_all_pods(block, to.ip())
+            !block.excepts(caller.address)
+                && self.has_all_pods(block, to.ip())
                 && (caller.namespace.is_some() || self.has_all_nodes(block, to.ip()))
         };
+        let namespace = caller.namespace.as_ref();
         let party = Party {
-            namespace: caller.namespace.as_ref().map(|name| (name, self.labels_of(name))),
+            namespace: namespace
+                .map(|name| (name, self.labels_of(name).or(caller.namespace_labels.as_ref()))),
             labels: caller.labels.as_ref(),
             is_in_block: &is_in_block,
         };
@@ -348,7 +357,7 @@ impl Network {
         })
     }
 
-    fn party<'a>(&self, pod: Option<&'a Pod>, is_in_block: &'a dyn Fn(&Block) -> bool) -> Party<'a> {
+    fn party<'a>(&'a self, pod: Option<&'a Pod>, is_in_block: &'a dyn Fn(&Block) -> bool) -> Party<'a> {
         Party {
             namespace: pod.map(|pod| (pod.namespace(), self.labels_of(pod.namespace()))),
             labels: pod.map(|pod| &pod.labels),

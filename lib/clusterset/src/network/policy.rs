@@ -15,6 +15,9 @@ pub const CALLERS_ANNOTATION: &str = "tombolo.io/callers";
 /// With this value, the policy admits every call that a gateway carries.
 pub const CALLERS_ANY: &str = "any";
 
+/// The label in which Kubernetes repeats the name of each namespace.
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
 /// The namespace and name of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PolicyName {
@@ -122,8 +125,8 @@ impl Peer {
 
 /// The other side of a call, as a rule sees it. What is unknown matches no selector.
 pub struct Party<'a> {
-    /// The namespace of its pod, with the labels of that namespace.
-    pub namespace: Option<(&'a Namespace, Labels)>,
+    /// The namespace of its pod, with the labels of that namespace if they are known.
+    pub namespace: Option<(&'a Namespace, Option<&'a Labels>)>,
     /// The labels of its pod.
     pub labels: Option<&'a Labels>,
     /// Whether its address is in a block.
@@ -133,10 +136,13 @@ pub struct Party<'a> {
 impl Party<'_> {
     pub(super) fn is_in(&self, namespaces: Option<&Selector>, own_namespace: &Namespace) -> bool {
         self.namespace
-            .as_ref()
-            .is_some_and(|(name, labels)| match namespaces {
-                Some(selector) => selector.matches(labels),
-                None => *name == own_namespace,
+            .is_some_and(|(name, labels)| match (namespaces, labels) {
+                (Some(selector), Some(labels)) => selector.matches(labels),
+                (Some(selector), None) => {
+                    selector.0.iter().all(|wanted| &*wanted.name == NAME_LABEL)
+                        && selector.matches(&Labels::new([(NAME_LABEL, name)]))
+                }
+                (None, _) => name == own_namespace,
             })
     }
 }
@@ -163,7 +169,11 @@ impl Block {
     /// Whether it has `address`.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        self.range.contains(&address) && !self.except.iter().any(|range| range.contains(&address))
+        self.range.contains(&address) && !self.excepts(address)
+    }
+
+    pub(super) fn excepts(&self, address: IpAddr) -> bool {
+        self.except.iter().any(|range| range.contains(&address))
     }
 }
 

@@ -26,7 +26,7 @@ use crate::changes::Subscription;
 use crate::flow::Client;
 use crate::policies::PolicySet;
 use crate::process::Process;
-use crate::telemetry::{End, ErrorKind, FlowError, Telemetry};
+use crate::telemetry::{End, ErrorKind, FlowError, JudgedCall, Telemetry};
 use crate::upstream::{Attempt, Peer, Upstream};
 
 /// The client of a flow.
@@ -126,6 +126,17 @@ impl EndpointRules {
         }
 
         Ok(self.keep_allowed(&upstream.telemetry, Parties { caller, port: id }, attempts)?)
+    }
+
+    /// `call`, unless its client is denied also without the drain or drill. The network plugin hides such calls at other times.
+    pub(super) fn judged(
+        &self,
+        upstream: &Upstream,
+        arrival: &Arrival,
+        id: &PortId,
+        call: Option<JudgedCall>,
+    ) -> Option<JudgedCall> {
+        call.filter(|_| !self.network.denies_at_home(upstream, arrival, id))
     }
 
     /// Whether the rules of an endpoint among `attempts` ask for the pod at the address of the client. Its

@@ -13,7 +13,7 @@ use tombolo_clusterset::mesh::GATEWAY_PORT;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::name::excerpt;
 use tombolo_clusterset::model::platform::Platform;
-use tombolo_clusterset::network::{Age, Call, Caller, Denial, Direction, Entry, Network};
+use tombolo_clusterset::network::{Age, Call, Caller, Denial, Egress, Entry, Network};
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_trust::{SpiffeId, Subject};
 use tombolo_tunnel::{IncomingFlow, Kind, Refusal, Transport};
@@ -87,7 +87,9 @@ impl Arrival {
             snapshot.and_then(|snapshot| snapshot.platform(cluster)),
             tunnel.peer_kind(),
         ) {
+            // A machine could name any client.
             (Some(Platform::Machine), _) => Some(Arc::new(Caller {
+                address: tunnel.remote_addr().ip().to_canonical(),
                 is_pending: header.caller.as_ref().is_some_and(|caller| caller.is_pending),
                 ..unknown
             })),
@@ -195,6 +197,36 @@ impl NetworkRules {
         }
     }
 
+    /// Whether NetworkPolicies deny the client at all pods of the service in its own cluster. A drain or a drill does not cause that.
+    pub(super) fn denies_at_home(&self, upstream: &Upstream, arrival: &Arrival, id: &PortId) -> bool {
+        let denies = || {
+            let Arrival::Client(client) = arrival else {
+                return None;
+            };
+            let network = upstream.pods.network()?;
+            let caller = self.describe(&network, client, id)?;
+
+            let snapshot = upstream.process.snapshots.current()?;
+            let (import, port) = id.find(&snapshot)?;
+            let is_denied = |to| {
+                let call = Call {
+                    caller: &caller,
+                    shares_network: true,
+                    namespace: &id.service.namespace,
+                    protocol: id.protocol,
+                    to,
+                };
+                network.judge(call).is_err()
+            };
+
+            let endpoints = import.clusters.get(&snapshot.cluster)?.endpoints(port, None);
+            let mut denials =
+                endpoints.map(|(endpoint, number)| is_denied(SocketAddr::new(endpoint.address, number)));
+            Some(denials.next()? && denials.all(|is_denied| is_denied))
+        };
+        denies().unwrap_or(false)
+    }
+
     /// Describes a client of this cluster. If that needs a wait, `network` is the newest one afterwards.
     async fn identify(
         &self,
@@ -207,13 +239,16 @@ impl NetworkRules {
             return Ok(caller);
         }
 
-        Box::pin(admit_unknown(upstream, network, client, id)).await?;
+        let egress = Box::pin(admit_unknown(upstream, network, client, id)).await?;
         Ok(self.describe(network, client, id).unwrap_or_else(|| {
-            Arc::new(Caller {
-                namespace: client.namespace.clone(),
+            let namespace = client.namespace.as_ref();
+            Arc::new(fit_caller(Caller {
+                namespace: namespace.cloned(),
+                namespace_labels: namespace.and_then(|name| network.labels_of(name)).cloned(),
+                egress,
                 is_pending: upstream.pods.is_pending(network, client.address),
                 ..Caller::unknown(client.address)
-            })
+            }))
         }))
     }
 
@@ -236,14 +271,14 @@ impl NetworkRules {
     }
 }
 
-/// Refuses a client without a known pod if it is outside the cluster, or if it may be a pod whose egress is
-/// restricted. It waits for the pod first.
+/// Refuses a client without a known pod if it is outside the cluster. Otherwise it waits for the pod, and returns the egress rules that
+/// the client may have.
 async fn admit_unknown(
     upstream: &Upstream,
     network: &mut Arc<Network>,
     client: &LocalClient,
     id: &PortId,
-) -> Result<(), FlowError> {
+) -> Result<Option<Egress>, FlowError> {
     let Upstream { pods, process, .. } = upstream;
     let LocalClient { address, entry, .. } = *client;
 
@@ -257,46 +292,48 @@ async fn admit_unknown(
     }
 
     if network.is_node(address) || network.first_egress_policy(entry).is_none() {
-        return Ok(());
+        return Ok(None);
     }
     if pods.is_pending(network, address) {
         *network = known(pods.wait_for(address, process).await)?;
     } else if network.age < Age::Expired {
         let is_decided =
-            |network: &Network| possible_denial(network, client, id, process.now_unix()).is_none();
+            |network: &Network| possible_egress(network, client, id, process.now_unix()).is_none();
         *network = known(pods.network_when(is_decided).await)?;
     }
 
-    match possible_denial(network, client, id, process.now_unix()) {
-        Some(denial) => Err(deny(
-            upstream,
-            &Arrival::Client(client.clone()),
-            &Caller::unknown(address),
-            id,
-            &denial,
-        )),
-        None => Ok(()),
-    }
+    Ok(possible_egress(network, client, id, process.now_unix()))
 }
 
-/// The egress policy of a pod that may have the address of `client` without being listed.
-fn possible_denial(network: &Network, client: &LocalClient, id: &PortId, now_unix: u64) -> Option<Denial> {
+/// The egress rules of the pods that may have the address of `client` without being listed. Only the rules that all of them
+/// have count, and none if these pods are unknown.
+fn possible_egress(network: &Network, client: &LocalClient, id: &PortId, now_unix: u64) -> Option<Egress> {
     let LocalClient { address, entry, .. } = *client;
     if network.pods.contains_key(&address) {
         return None;
     }
 
     if network.age > Age::Current {
-        return network.first_egress_policy(entry).map(|policy| Denial {
-            direction: Direction::Egress,
+        return network.first_egress_policy(entry).map(|policy| Egress {
             policy: policy.clone(),
+            rules: Vec::new(),
         });
     }
 
-    let mut starting = network.may_have(address, now_unix);
-    let egress =
-        starting.find_map(|(_, pod)| network.caller(address, pod, entry, &id.service.namespace).egress)?;
-    Some(egress.denial())
+    let mut possible = network
+        .may_have(address, now_unix)
+        .filter(|(_, pod)| {
+            client
+                .namespace
+                .as_ref()
+                .is_none_or(|proven| proven == pod.namespace())
+        })
+        .filter_map(|(_, pod)| network.caller(address, pod, entry, &id.service.namespace).egress);
+    let mut common = possible.next()?;
+    for other in possible {
+        common.rules.retain(|rule| other.rules.contains(rule));
+    }
+    Some(common)
 }
 
 fn judge(network: &Network, question: &Question) -> Result<(), Denial> {

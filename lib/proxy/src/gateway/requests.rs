@@ -32,7 +32,7 @@ use crate::http::{
     self, Dialler, Downstream, Exchange, GatewayClient, Handler, HttpTarget, NextStep, Role, Session,
 };
 use crate::stream::revocable;
-use crate::telemetry::{End, EndpointLabels, ErrorKind, FlowError, FlowRecord, Record};
+use crate::telemetry::{End, EndpointLabels, ErrorKind, FlowError, FlowRecord, JudgedCall, Record};
 use crate::upstream::endpoints::affinity_key;
 use crate::upstream::{Attempt, Backend, BackendConnection, NoRoute, Route, Upstream, View};
 
@@ -186,7 +186,7 @@ impl Handler for RequestHandler {
         let mut record = self.record(&mut exchange.head);
         let served = match self.target(&exchange.head) {
             Ok(target) => {
-                record.judge(target.port.judged_call(None));
+                record.judge(self.judged_call(&target));
                 exchange
                     .forward(&self.session, &target, &mut record, &|_, _| {})
                     .await
@@ -230,7 +230,7 @@ impl RequestHandler {
         record.judge(
             self.target(&RequestHead::placeholder())
                 .ok()
-                .and_then(|target| target.port.judged_call(None)),
+                .and_then(|target| self.judged_call(&target)),
         );
         record.labels.status = 503;
         record.labels.cause = Some(Cause::NotConnected);
@@ -268,6 +268,17 @@ impl RequestHandler {
         let mut target = HttpTarget::new(&self.session, head, None, port, None);
         target.leaves_cluster = requests.has_kube_proxy && !has_detour(snapshot, &requests.port);
         Ok(target)
+    }
+
+    fn judged_call(&self, target: &HttpTarget) -> Option<JudgedCall> {
+        let Requests {
+            upstream,
+            rules,
+            arrival,
+            port,
+            ..
+        } = &self.connection.requests;
+        rules.judged(upstream, arrival, port, target.port.judged_call(None))
     }
 
     /// The request has reached no server.

@@ -126,10 +126,11 @@ impl ClientPods {
         };
 
         // A sidecar has proven its namespace already.
-        if let Some(pod) = pod
+        if let Some((network, pod)) = network.as_ref().zip(pod)
             && caller.namespace.get_or_insert_with(|| pod.namespace().clone()) == pod.namespace()
         {
             caller.labels = Some(pod.labels.clone());
+            caller.namespace_labels = network.labels_of(pod.namespace()).cloned();
         }
         Arc::new(fit_caller(caller))
     }

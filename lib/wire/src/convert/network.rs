@@ -15,7 +15,7 @@ use tombolo_clusterset::network::{
 use super::{InvalidField, address, address_bytes, known_value, port, service_key};
 use crate::v1;
 
-/// Most bytes of a caller's labels in a flow. Twenty labels of the greatest length fit; a usual pod has 300 bytes.
+/// Most bytes of the labels of a caller and its namespace in a flow. Twenty labels of the greatest length fit; a usual pod has 300 bytes.
 pub const CALLER_LABELS_MAX: usize = 8 * 1024;
 
 /// Most bytes of a caller's egress rules in a flow. A rule with one label and one port has 40.
@@ -27,9 +27,11 @@ const NAME_MAX: usize = 253;
 /// `caller` within the limits of a flow. Longer labels count as unknown, and rules beyond the limit are left out. Both only deny calls.
 #[must_use]
 pub fn fit_caller(mut caller: Caller) -> Caller {
-    caller
-        .labels
-        .take_if(|labels| labels.as_str().len() > CALLER_LABELS_MAX);
+    let mut room = CALLER_LABELS_MAX;
+    for labels in [&mut caller.labels, &mut caller.namespace_labels] {
+        labels.take_if(|labels| labels.as_str().len() > room);
+        room -= labels.as_ref().map_or(0, |labels| labels.as_str().len());
+    }
 
     if let Some(egress) = &mut caller.egress {
         let mut bytes = 0;
@@ -44,6 +46,8 @@ pub fn fit_caller(mut caller: Caller) -> Caller {
 
 impl From<&Caller> for v1::NetworkCaller {
     fn from(caller: &Caller) -> Self {
+        let text = |labels: &Labels| labels.as_str().to_owned();
+
         Self {
             address: address_bytes(caller.address),
             namespace: caller
@@ -51,7 +55,8 @@ impl From<&Caller> for v1::NetworkCaller {
                 .as_ref()
                 .map(ToString::to_string)
                 .unwrap_or_default(),
-            labels: caller.labels.as_ref().map(|labels| labels.as_str().to_owned()),
+            namespace_labels: caller.namespace_labels.as_ref().map(text),
+            labels: caller.labels.as_ref().map(text),
             egress: caller.egress.as_ref().map(|egress| v1::NetworkEgress {
                 policy: egress.policy.to_string(),
                 rules: egress.rules.iter().map(Into::into).collect(),
@@ -76,6 +81,7 @@ impl TryFrom<&v1::NetworkCaller> for Caller {
         Ok(Self {
             address: address("address", &caller.address)?,
             namespace: known.map(namespace).transpose()?,
+            namespace_labels: caller.namespace_labels.as_deref().map(Labels::from),
             labels: caller.labels.as_deref().map(Labels::from),
             egress: caller.egress.as_ref().map(egress).transpose()?,
             is_pending: caller.pending,
