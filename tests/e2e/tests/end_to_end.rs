@@ -16,7 +16,11 @@ fn a_policy_can_require_mtls_from_pod_to_pod() {
     let without_sidecar = imported(&shop.clusterset, AKS, "back");
     wait_for(200, without_sidecar, "/", &[]);
     shop.policy(GKE, "AccessPolicy", "{mtls: EndToEnd}");
-    assert_answer(&wait_for(403, without_sidecar, "/", &[]), 403, "from pod to pod");
+    assert_answer(
+        &wait_for(403, without_sidecar, "/", &[]),
+        403,
+        "give the caller a sidecar",
+    );
     wait_for(200, with_sidecar, "/", &[]);
     assert_eq!(shop.clusterset.stop(), 0);
 }
@@ -133,7 +137,11 @@ fn a_member_of_the_last_release_uses_mtls_from_pod_to_pod() {
     }
 
     shop.policy(GKE, "AccessPolicy", "{mtls: EndToEnd}");
-    assert_answer(&wait_for(403, without_sidecar, "/", &[]), 403, "from pod to pod");
+    assert_answer(
+        &wait_for(403, without_sidecar, "/", &[]),
+        403,
+        "give the caller a sidecar",
+    );
     wait_for(200, from_previous, "/", &[]);
 }
 

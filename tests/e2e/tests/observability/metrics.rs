@@ -23,7 +23,12 @@ const PROCESSES: [&str; 8] = [
 ];
 
 /// Metrics that appear with an event that this test does not cause. Each has the file that registers it.
-const RARE: [(&str, &str, &str); 12] = [
+const RARE: [(&str, &str, &str); 13] = [
+    (
+        "tombolo_gateway_",
+        "network_denials",
+        "east-west-gateway/src/shell/metrics/denials.rs",
+    ),
     ("", "tombolo_remote_calls_refused", "lib/proxy/src/receivers.rs"),
     ("", "tombolo_remote_calls_limit", "lib/proxy/src/receivers.rs"),
     ("", "tombolo_agent_overflow_calls", "discovery/src/shell/moves.rs"),
