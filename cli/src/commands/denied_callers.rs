@@ -11,7 +11,7 @@ use tombolo_install::shell::workloads;
 use tombolo_observability::report::{self, Report};
 use tombolo_traffic_api::Policies;
 
-pub(super) use self::failover::findings as in_failover;
+pub(super) use self::failover::{findings as in_failover, not_compared};
 use self::upgrade::Traffic;
 use super::access::Pods;
 use crate::args::{Clusters, GlobalOptions};

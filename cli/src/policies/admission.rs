@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::pods::{Labels, Pod, PodAccount};
 use tombolo_clusterset::model::snapshot::endpoints_use_mtls;
-use tombolo_clusterset::network::Caller as NetworkCaller;
+use tombolo_clusterset::network::{Caller as NetworkCaller, Origin};
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
 use tombolo_traffic::access::{self, Call, Decider, Denial, Identity, Peer, Preview, Source, Unknown};
 use tombolo_traffic::mtls::{MtlsMode, Workload};
@@ -147,11 +147,19 @@ impl AccessQuery<'_> {
             return Some(Obstacle::Doubt(doubt));
         }
 
+        if let Some(denial) = exporter.denial_of_gateway(&service, port) {
+            let doubt = format!(
+                "the network plugin of {cluster} may drop the call: NetworkPolicy {} does not admit the gateway",
+                denial.policy
+            );
+            return Some(Obstacle::Doubt(doubt));
+        }
+
         let has_sidecar = self.caller.first_hop == FirstHop::Sidecar;
         let describe = |sample| importer.caller(sample, has_sidecar, &service, port);
         let mut callers: Vec<NetworkCaller> = samples.into_iter().map(describe).collect();
         if callers.is_empty() {
-            callers.push(NetworkCaller::unknown(NOWHERE));
+            callers.push(NetworkCaller::unknown(NOWHERE, Origin::Outside));
         }
 
         let denials: Vec<_> = callers
@@ -166,13 +174,13 @@ impl AccessQuery<'_> {
             return Some(Obstacle::Doubt(doubt));
         }
         Some(Obstacle::Denied(
-            403,
+            503,
             format!("{NETWORK_POLICY}{}", denial.policy),
             denial.to_string(),
         ))
     }
 
-    /// The pods of `importer` that stand for the `described` one.
+    /// The running pods of the `described` account. If the user has given labels or none runs, the result is the described pod.
     fn samples<'p>(&self, importer: &'p Member, described: &'p Pod) -> Vec<Sample<'p>> {
         let running = importer.samples_of(&described.account);
         if self.caller.labels.is_empty() && !running.is_empty() {

@@ -17,7 +17,7 @@ pub(crate) struct Member {
     pub(crate) network: Network,
 }
 
-/// A pod that stands for all pods with its namespace and labels.
+/// One of the pods with the same account and labels. Policies treat all of them alike.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sample<'m> {
     pub(crate) address: IpAddr,
@@ -151,6 +151,11 @@ impl Member {
     ) -> Option<Denial> {
         let endpoints = self.endpoints(service, port).into_iter();
         of_all(endpoints.map(|to| self.network.judge_directly(from, port.protocol, to)))
+    }
+
+    /// The same for the gateway.
+    pub(crate) fn denial_of_gateway(&self, service: &ServiceKey, port: &ServicePort) -> Option<Denial> {
+        self.direct_denial(self.gateway()?, service, port)
     }
 
     /// The same for `sample`, which need not run.

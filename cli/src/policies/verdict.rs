@@ -455,7 +455,7 @@ pub(crate) fn text_of(proxy: &str, explained: &ExplainedRequest) -> String {
                 .first()
                 .is_some_and(|object| object.starts_with(NETWORK_POLICY)) =>
         {
-            "A NetworkPolicy denies the request. The client gets 403 or a reset.".to_owned()
+            "A NetworkPolicy denies the request. The client gets a reset, or 503 from its sidecar.".to_owned()
         }
         ("denied", Some(status)) => format!("Access rules deny the request. The client gets {status}."),
         ("redirected", Some(status)) => {

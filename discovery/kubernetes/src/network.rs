@@ -48,11 +48,11 @@ pub struct NetworkIndex {
     pods: Option<PodIndex>,
     /// The list that is arriving.
     next_pods: Option<PodIndex>,
-    namespaces: Listed<Namespace, Labels>,
-    policies: Listed<PolicyName, Policy>,
-    nodes: Listed<String, NodeAddresses>,
-    cilium_nodes: Listed<String, NodeAddresses>,
-    public_services: Listed<ServiceKey, ()>,
+    namespaces: WatchedObjects<Namespace, Labels>,
+    policies: WatchedObjects<PolicyName, Policy>,
+    nodes: WatchedObjects<String, NodeAddresses>,
+    cilium_nodes: WatchedObjects<String, NodeAddresses>,
+    public_services: WatchedObjects<ServiceKey, ()>,
     /// None if it must be made again.
     site: Option<Arc<Site>>,
     age: Age,
@@ -67,11 +67,11 @@ impl NetworkIndex {
             gateway,
             pods: None,
             next_pods: None,
-            namespaces: Listed::default(),
-            policies: Listed::default(),
-            nodes: Listed::default(),
-            cilium_nodes: Listed::default(),
-            public_services: Listed::default(),
+            namespaces: WatchedObjects::default(),
+            policies: WatchedObjects::default(),
+            nodes: WatchedObjects::default(),
+            cilium_nodes: WatchedObjects::default(),
+            public_services: WatchedObjects::default(),
             site: None,
             age: Age::Current,
         }
@@ -206,6 +206,7 @@ impl NetworkIndex {
             gateway: self.gateway_pod.clone(),
             gateway_addresses: self.gateway.addresses.clone(),
             nodes,
+            internal_ips: all().flat_map(|node| &node.internal_ips).copied().collect(),
             pod_ranges: IpNet::aggregate(&ranges),
             client_ranges: self.gateway.client_ranges.clone(),
             public_services: self.public_services.current.as_ref()?.keys().cloned().collect(),
@@ -226,13 +227,13 @@ fn is_public(service: &Service) -> bool {
 
 /// The objects of one kind. A new list replaces them only when it is complete.
 #[derive(Debug)]
-struct Listed<K: Ord, V> {
+struct WatchedObjects<K: Ord, V> {
     /// None until the first list is complete.
     current: Option<SharedMap<K, V>>,
     next: Option<SharedMap<K, V>>,
 }
 
-impl<K: Ord, V> Default for Listed<K, V> {
+impl<K: Ord, V> Default for WatchedObjects<K, V> {
     fn default() -> Self {
         Self {
             current: None,
@@ -241,7 +242,7 @@ impl<K: Ord, V> Default for Listed<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: PartialEq> Listed<K, V> {
+impl<K: Ord + Clone, V: PartialEq> WatchedObjects<K, V> {
     /// Returns whether the current objects have changed. `read` returns the key of an object, and its value if it has one.
     fn apply<O>(&mut self, event: &Event<O>, read: impl Fn(&O) -> Option<(K, Option<V>)>) -> bool {
         let entry = match event {

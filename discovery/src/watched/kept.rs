@@ -108,7 +108,7 @@ impl KeptRestrictions {
 
     /// Ends what operators have settled, and what the brokers enforce themselves. Returns whether anything has ended.
     ///
-    /// A grant ends only in the first way. The brokers' grants come and go with exports, which members control.
+    /// Only an operator ends a kept grant, because a member can add and remove the brokers' grants with its exports.
     pub(super) fn release(&mut self, state: &ClustersetState) -> bool {
         let count = self.len();
         let is_open = |restriction| !state.last_restore.settled.contains(&restriction);

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::net::TcpSocket;
 use tombolo_clusterset::model::platform::Platform;
 use tombolo_clusterset::model::pods::{Labels, Pod};
 use tombolo_clusterset::network::{
@@ -13,6 +15,7 @@ use tombolo_gateway::Transport;
 
 use crate::backend;
 use crate::client_pods::ask_from;
+use crate::http::{Answer, Client, Server, VERSIONS, Version};
 use crate::world::{Service, Site, World, eventually, id};
 
 /// Clients of `aks`, by the last byte of their address.
@@ -25,6 +28,8 @@ const OUTSIDE: u8 = 204;
 /// The service with a pod in `aks`, and the one with a pod in `kind`.
 const LOCAL: u8 = 0;
 const REMOTE: u8 = 1;
+/// The HTTP service with a pod in both.
+const SHARED: u8 = 2;
 
 fn pod(namespace: &str, app: &str) -> Arc<Pod> {
     Arc::new(Pod {
@@ -78,14 +83,23 @@ impl Clusters {
     async fn start(transport: Transport) -> Self {
         let world = World::new(&[("aks", false), ("kind", false)]);
         let backends = ["aks", "kind"].map(|cluster| world.backend(cluster, 0));
+        let servers = ["aks", "kind"].map(|cluster| world.backend(cluster, 1));
         let world = world
             .with(Service::tcp("a", LOCAL).at("aks", [backends[0]]))
-            .with(Service::tcp("k", REMOTE).at("kind", [backends[1]]));
+            .with(Service::tcp("k", REMOTE).at("kind", [backends[1]]))
+            .with(
+                Service::http("s", SHARED)
+                    .at("aks", [servers[0]])
+                    .at("kind", [servers[1]]),
+            );
         let sites = world.start_all(transport).await;
 
-        for (site, backend) in sites.iter().zip(backends) {
+        for ((site, backend), server) in sites.iter().zip(backends).zip(servers) {
             backend::tcp(backend, "served").await;
-            site.agent.pods.send_replace(Some(network(&world, backend.ip())));
+            Server::start(server, site.cluster).await;
+            site.agent
+                .pods
+                .send_replace(Some(network(&world, [backend.ip(), server.ip()])));
         }
         Self { world, sites }
     }
@@ -117,6 +131,15 @@ impl Clusters {
         answer.is_ok_and(|answer| answer == "served:")
     }
 
+    /// One request to the shared service, on a new connection.
+    async fn request(&self, host: u8, version: Version) -> Option<Answer> {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(self.world.address(host, 0)).unwrap();
+        let stream = socket.connect(self.world.vip("aks", SHARED)).await.unwrap();
+
+        Client::over(stream, version).await.get("/").await.ok()
+    }
+
     /// Waits until `service` treats the frontend, the stranger and the node so.
     async fn await_served_by(&self, service: u8, expected: [bool; 3]) {
         eventually(&format!("service {service} serves {expected:?}"), async || {
@@ -143,18 +166,20 @@ impl Clusters {
     }
 }
 
-fn network(world: &World, ledger: IpAddr) -> Network {
+fn network(world: &World, ledgers: [IpAddr; 2]) -> Network {
     let address = |host| world.address(host, 0).ip();
     let place = Place {
         gateway: Pod::clone(&pod("tombolo-system", "tombolo")),
         gateway_addresses: Vec::new(),
         nodes: BTreeSet::from([address(NODE)]),
+        internal_ips: BTreeSet::from([address(NODE)]),
         pod_ranges: Vec::new(),
         client_ranges: Vec::new(),
         public_services: BTreeSet::new(),
     };
     let pods = [
-        (ledger, "ledger"),
+        (ledgers[0], "ledger"),
+        (ledgers[1], "ledger"),
         (address(FRONTEND), "frontend"),
         (address(STRANGER), "stranger"),
     ];
@@ -187,6 +212,36 @@ async fn ingress_policies_apply_to_the_original_caller_unless_they_admit_any() {
     };
     clusters.apply("ledger", &any);
     clusters.await_served([true; 3]).await;
+}
+
+#[tokio::test]
+async fn a_denied_client_gets_no_response_like_one_that_the_network_plugin_denies() {
+    let clusters = Clusters::start(Transport::Auto).await;
+    clusters.apply("ledger", &only_frontend());
+    clusters.await_served([true, false, false]).await;
+
+    for version in VERSIONS {
+        assert_eq!(clusters.request(STRANGER, version).await, None, "{version:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_one_cluster_denies_does_not_move_the_calls_of_others() {
+    let clusters = Clusters::start(Transport::Auto).await;
+    clusters.apply("ledger", &only_frontend());
+    clusters.await_served([true, false, false]).await;
+    clusters.sites[1]
+        .agent
+        .pods
+        .send_modify(|network| network.as_mut().unwrap().policies.clear());
+    clusters.await_served_by(REMOTE, [true; 3]).await;
+
+    for round in 0..200 {
+        for (client, expected) in [(STRANGER, "kind"), (FRONTEND, "aks")] {
+            let answer = clusters.request(client, Version::Http1).await.unwrap();
+            assert_eq!(answer.server, expected, "round {round}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -316,4 +371,51 @@ async fn a_host_outside_the_cluster_calls_only_from_the_client_ranges() {
         place.client_ranges = vec![clusters.world.address(OUTSIDE, 0).ip().into()];
     });
     await_outside(true).await;
+}
+
+/// The CPU time of this thread. It runs the gateways, their agents, the client and the server.
+fn cpu_time() -> Duration {
+    let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
+    Duration::from_nanos(statistics.split(' ').next().unwrap().parse().unwrap())
+}
+
+/// All policies are in the namespace of both pods, and restrict both directions. That is the worst case.
+#[tokio::test]
+#[ignore = "needs an idle machine; `make timing` runs it"]
+async fn a_thousand_policies_add_at_most_a_tenth_to_the_cpu_of_a_connection() {
+    const CONNECTIONS: u32 = 500;
+    let clusters = Clusters::start(Transport::Auto).await;
+    let measure = async || {
+        let began = cpu_time();
+        for _ in 0..CONNECTIONS {
+            assert!(clusters.is_served(FRONTEND, REMOTE).await);
+        }
+        (cpu_time() - began) / CONNECTIONS
+    };
+    let mut ratios = Vec::new();
+
+    for _ in 0..7 {
+        clusters.change(|network| network.policies.clear());
+        clusters.await_served([true; 3]).await;
+        let without = measure().await;
+
+        for number in 0..998 {
+            let name = format!("service-{number}");
+            let policy = Policy {
+                ingress: only_frontend().ingress,
+                ..egress(&name, "ledger")
+            };
+            clusters.apply(&name, &policy);
+        }
+        clusters.apply("frontend", &egress("frontend", "ledger"));
+        clusters.apply("ledger", &only_frontend());
+        clusters.await_served([true, false, false]).await;
+        let with = measure().await;
+
+        println!("{with:?} with policies, {without:?} without");
+        ratios.push(with.div_duration_f64(without));
+    }
+
+    ratios.sort_by(f64::total_cmp);
+    assert!(ratios[ratios.len() / 2] <= 1.1, "{ratios:?}");
 }

@@ -8,6 +8,7 @@
 //! A direction counts only where a policy admits the gateway in it. Otherwise the plugin has decided already, or there is none.
 
 mod addresses;
+mod callers;
 mod judge;
 mod policy;
 #[cfg(test)]
@@ -17,7 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::addresses::Site;
-pub use self::judge::{Call, Caller, Denial, Egress, Entry};
+pub use self::callers::{Caller, Egress, Entry, Origin};
+pub use self::judge::{Call, Denial};
 pub use self::policy::{
     Block, CALLERS_ANNOTATION, CALLERS_ANY, Direction, Party, Peer, PodPort, Policy, PolicyName, PortRule,
     Ports, Requirement, Rule, Selector,

@@ -74,6 +74,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
             backend,
             handling,
             attempts,
+            was_denied,
             retirement,
         } = match connected {
             Ok(connected) => connected,
@@ -85,7 +86,7 @@ pub(crate) async fn forward<F: Future<Output = End>>(
             let labels = attempt.labels(&upstream.process.cluster);
             let placement = route.placement(&labels.cluster);
             let first = (attempts > 1).then(|| route.attempts[0].labels(&upstream.process.cluster).cluster);
-            if let Some(first) = first.filter(|first| *first != labels.cluster) {
+            if let Some(first) = first.filter(|first| *first != labels.cluster && !was_denied) {
                 record.missed(&first, &labels.cluster);
             }
             record.connected(labels, attempts);

@@ -100,7 +100,7 @@ pub struct Settings {
     pub snapshots: SnapshotFeed,
     /// The links to other clusters.
     pub links: watch::Receiver<Arc<Links>>,
-    /// The pods and NetworkPolicies of this cluster, once they are known. None in a sidecar.
+    /// The pods and NetworkPolicies of this cluster. Only a gateway has them.
     pub pods: Option<watch::Receiver<Option<Arc<Network>>>>,
     /// The tunnels to other clusters.
     pub tunnels: Arc<dyn Tunnels>,

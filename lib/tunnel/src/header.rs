@@ -300,6 +300,7 @@ pub fn authority(header: &FlowHeader) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tombolo_clusterset::network::Origin;
 
     fn header() -> FlowHeader {
         FlowHeader {
@@ -314,7 +315,7 @@ mod tests {
             payload: Payload::Http1,
             client_hello: Some(Bytes::from_static(b"hello")),
             pod: ClientPod::Unnamed,
-            caller: Some(Arc::new(Caller::unknown([10, 0, 0, 7].into()))),
+            caller: Some(Arc::new(Caller::unknown([10, 0, 0, 7].into(), Origin::Node))),
             cluster: Some(ClusterId::parse("east").unwrap()),
             places: Some([ClusterId::parse("east").unwrap()].into()),
         }

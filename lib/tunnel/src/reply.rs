@@ -26,11 +26,13 @@ pub enum Refusal {
     Forged,
     /// The service has as many connections of other clusters as its export allows.
     Full,
+    /// A NetworkPolicy denies the caller.
+    NetworkPolicy,
 }
 
 impl Refusal {
     /// All reasons.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::NotExported,
         Self::NotGranted,
         Self::NoEndpoint,
@@ -39,6 +41,7 @@ impl Refusal {
         Self::Overloaded,
         Self::Forged,
         Self::Full,
+        Self::NetworkPolicy,
     ];
 
     /// The name in metrics and logs.
@@ -53,6 +56,7 @@ impl Refusal {
             Self::Overloaded => "overloaded",
             Self::Forged => "forged",
             Self::Full => "full",
+            Self::NetworkPolicy => "network_policy",
         }
     }
 
@@ -63,7 +67,7 @@ impl Refusal {
         match self {
             Self::NoEndpoint | Self::BackendRefused | Self::Draining | Self::Overloaded | Self::Full => true,
             // An old snapshot on either side can cause these too.
-            Self::NotExported | Self::NotGranted => true,
+            Self::NotExported | Self::NotGranted | Self::NetworkPolicy => true,
             Self::Forged => false,
         }
     }
@@ -78,6 +82,7 @@ impl Refusal {
             Self::Overloaded => v1::Refusal::Overloaded,
             Self::Forged => v1::Refusal::Forged,
             Self::Full => v1::Refusal::Full,
+            Self::NetworkPolicy => v1::Refusal::NetworkPolicy,
         }
     }
 

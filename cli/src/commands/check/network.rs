@@ -27,6 +27,7 @@ pub(super) async fn check(target: &GlobalOptions, args: &Clusters, findings: &mu
 async fn find(target: &GlobalOptions, args: &Clusters, findings: &mut Findings) -> Result<()> {
     let members = denied_callers::members(target, args).await?;
     findings.found.extend(denied_callers::in_failover(&members));
+    findings.found.extend(denied_callers::not_compared(&members));
     findings
         .found
         .extend(denied_callers::after_upgrade(target, args, &members).await?);

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use tombolo_clusterset::model::endpoint::SIDECAR_LABEL;
+use tombolo_clusterset::model::platform::Platform;
 use tombolo_clusterset::network::{Denial, Direction, Peer, PolicyName};
 use tombolo_clusterset::{ClusterId, ServiceKey, ServicePort, shortened_list};
 
 use crate::finding::Finding;
-use crate::policies::network::{Member, Sample};
+use crate::policies::network::{Member, Sample, find};
 
 /// Most callers that a finding names.
 pub(super) const NAMED_MAX: usize = 5;
@@ -48,6 +49,38 @@ pub(in crate::commands) fn findings(members: &[Member]) -> Vec<Finding> {
     findings
 }
 
+/// A warning for each member with policies whose services also run in Kubernetes clusters that are not among `members`.
+pub(in crate::commands) fn not_compared(members: &[Member]) -> impl Iterator<Item = Finding> {
+    let with_policies = members
+        .iter()
+        .filter(|member| !member.network.policies.is_empty());
+
+    with_policies.filter_map(|member| {
+        let snapshot = &member.snapshot;
+        let exported = snapshot
+            .exports
+            .keys()
+            .filter_map(|service| snapshot.imports.get(service));
+        let missing: BTreeSet<String> = exported
+            .flat_map(|import| import.clusters.keys())
+            .filter(|id| find(members, id).is_none() && snapshot.platform(id) == Some(Platform::Kubernetes))
+            .map(ToString::to_string)
+            .collect();
+
+        let names = Vec::from_iter(missing);
+        (!names.is_empty()).then(|| {
+            Finding::warning(
+                format!("NetworkPolicies of {}", member.id()),
+                format!(
+                    "they are not compared with those of {}",
+                    shortened_list(&names, NAMED_MAX)
+                ),
+                "add the --context of each cluster to see whom a failover would deny",
+            )
+        })
+    })
+}
+
 /// The pods that the endpoints of `importer` admit, and that `exporter` does not serve.
 fn denied(
     importer: &Member,
@@ -58,12 +91,13 @@ fn denied(
 ) -> Vec<Finding> {
     let mut callers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
 
-    for port in ports
-        .iter()
-        .filter(|port| !importer.endpoints(service, port).is_empty())
-    {
+    for port in ports {
         let own_pods = importer.endpoints(service, port);
-        // A pod may always call itself, which says nothing about its needs.
+        if own_pods.is_empty() {
+            continue;
+        }
+
+        // The service's own pods are skipped, because no policy keeps a pod from calling itself.
         let others = samples
             .iter()
             .filter(|sample| !own_pods.iter().any(|own| own.ip() == sample.address));
@@ -127,7 +161,7 @@ fn cause(
 }
 
 fn closed_to_gateway(exporter: &Member, service: &ServiceKey, port: &ServicePort) -> Option<Finding> {
-    let Denial { policy, .. } = exporter.direct_denial(exporter.gateway()?, service, port)?;
+    let Denial { policy, .. } = exporter.denial_of_gateway(service, port)?;
 
     Some(Finding::warning(
         format!("{service} in {}", exporter.id()),

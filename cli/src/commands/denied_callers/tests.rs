@@ -95,6 +95,7 @@ fn network(snapshot: &Snapshot, policies: &[(&str, Value)]) -> Network {
         gateway: Pod::clone(&pod("tombolo-system/tombolo")),
         gateway_addresses: vec![GATEWAY.into()],
         nodes: BTreeSet::from([IpAddr::from([192, 168, 0, 1])]),
+        internal_ips: BTreeSet::from([IpAddr::from([192, 168, 0, 1])]),
         pod_ranges: Vec::new(),
         client_ranges: Vec::new(),
         public_services: BTreeSet::new(),
@@ -179,6 +180,25 @@ fn a_caller_is_named_if_only_its_own_cluster_admits_it() {
             "a failover from east would deny shop/stranger: NetworkPolicy shop/callers does not admit the caller"
         ]
     );
+}
+
+#[test]
+fn a_missing_context_is_named_if_there_are_policies() {
+    let upgraded = |id, policies: &[(&str, Value)]| {
+        let mut member = member(id, policies);
+        change(&mut member, |snapshot| {
+            for view in snapshot.clusters.values_mut() {
+                view.platform = Some(Platform::Kubernetes);
+            }
+        });
+        member
+    };
+    let found = |members: &[Member]| messages(not_compared(members).collect());
+    let members = [upgraded("east", &only("frontend")), upgraded("west", &[])];
+
+    assert_eq!(found(&members[..1]), ["they are not compared with those of west"]);
+    assert_eq!(found(&members[1..]), [""; 0]);
+    assert_eq!(found(&members), [""; 0]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use tombolo_clusterset::mesh::calls::Call;
 use tombolo_clusterset::model::endpoint::SIDECAR_LABEL;
 use tombolo_clusterset::model::platform::Platform;
-use tombolo_clusterset::network::{Caller, Peer, Rule};
+use tombolo_clusterset::network::{Caller, Origin, Peer, Rule};
 use tombolo_clusterset::{ClusterId, ServiceKey, ServicePort, shortened_list};
 use tombolo_traffic::access::Source;
 use tombolo_traffic::mtls::Workload;
@@ -125,7 +125,8 @@ impl<'a> ServedCall<'a> {
     }
 
     fn by_network_policy(&self) -> Option<Cause> {
-        let (exporter, service) = (self.exporter, self.service);
+        let exporter = self.exporter;
+        let service = self.service;
         let ports = &exporter.snapshot.exports.get(service)?.spec.ports;
         let port = ports.iter().find(|port| {
             exporter
@@ -152,10 +153,13 @@ impl<'a> ServedCall<'a> {
 
     /// The callers that may have made the call, and why that is only a guess. The count has an account, but no labels.
     fn callers(&self, port: &ServicePort) -> (Vec<Caller>, Option<String>) {
-        let unknown = Caller::unknown(self.address().unwrap_or(Ipv4Addr::UNSPECIFIED.into()));
+        let address = self.address().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         let Some(account) = account_of(self.call).filter(|_| !self.is_machine()) else {
             let doubt = "it has no known pod: it is a node, a machine, a sender of UDP or a drill";
-            return (vec![unknown], Some(doubt.to_owned()));
+            return (
+                vec![Caller::unknown(address, Origin::Outside)],
+                Some(doubt.to_owned()),
+            );
         };
 
         // Most workloads have the same labels in every cluster.
@@ -176,8 +180,7 @@ impl<'a> ServedCall<'a> {
             Some(_) => callers.is_empty().then(|| "none of its pods runs now".to_owned()),
         };
         if callers.is_empty() {
-            let namespace = Some(account.namespace().clone());
-            callers.push(Caller { namespace, ..unknown });
+            callers.push(source.network.unknown_caller(address, Some(account.namespace())));
         }
         (callers, doubt)
     }
@@ -249,6 +252,9 @@ fn without_egress_rule(members: &[Member], importer: &Member, service: &ServiceK
 }
 
 fn allows_every_pod(rule: &Rule) -> bool {
-    let is_every_pod = |peer: &Peer| matches!(peer, Peer::Pods { pods, .. } if pods.is_empty());
+    let is_every_pod = |peer: &Peer| match peer {
+        Peer::Pods { pods, .. } => pods.is_empty(),
+        Peer::Block(block) => block.covers_pods,
+    };
     rule.ports.is_empty() && (rule.peers.is_empty() || rule.peers.iter().any(is_every_pod))
 }

@@ -30,6 +30,8 @@ pub fn cilium_nodes() -> ApiResource {
 pub(super) struct NodeAddresses {
     /// Those of the node itself.
     pub(super) addresses: Vec<IpAddr>,
+    /// Those among them whose type is `InternalIP`.
+    pub(super) internal_ips: Vec<IpAddr>,
     /// The addresses in its ranges that the plugin `host-local` keeps for the node.
     pub(super) bridges: Vec<IpAddr>,
     pub(super) pod_ranges: Vec<IpNet>,
@@ -43,6 +45,7 @@ impl NodeAddresses {
             .status
             .iter()
             .flat_map(|status| status.addresses.iter().flatten());
+        let internal = listed.clone().filter(|one| one.type_ == "InternalIP");
         let texts = listed.map(|one| &one.address).chain(annotations.values());
 
         let assigned = node
@@ -65,6 +68,7 @@ impl NodeAddresses {
                 .flat_map(|text| ranges_in(text))
                 .map(|range| range.addr())
                 .collect(),
+            internal_ips: internal.filter_map(|one| one.address.parse().ok()).collect(),
             bridges: bridges.flat_map(|range| all_of(*range).take(2)).collect(),
             pod_ranges,
         }
@@ -81,6 +85,7 @@ impl NodeAddresses {
 
         Self {
             addresses: addresses.filter_map(|text| text.as_str()?.parse().ok()).collect(),
+            internal_ips: Vec::new(),
             bridges: Vec::new(),
             pod_ranges: ranges.filter_map(|text| text.as_str()?.parse().ok()).collect(),
         }

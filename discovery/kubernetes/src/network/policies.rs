@@ -74,18 +74,13 @@ fn peer(peer: &NetworkPolicyPeer) -> Peer {
 fn block(block: &IPBlock) -> Option<Block> {
     let range = |text: &String| text.parse().ok().map(|range: IpNet| range.trunc());
 
-    Some(Block {
-        range: range(&block.cidr)?,
-        except: block.except.iter().flatten().map(range).collect::<Option<_>>()?,
-    })
+    let except = block.except.iter().flatten().map(range).collect::<Option<_>>()?;
+    Some(Block::new(range(&block.cidr)?, except))
 }
 
 fn no_address() -> Block {
     let range = IpNet::V4(Ipv4Addr::UNSPECIFIED.into());
-    Block {
-        range,
-        except: vec![range],
-    }
+    Block::new(range, vec![range])
 }
 
 fn port(port: &NetworkPolicyPort) -> PortRule {

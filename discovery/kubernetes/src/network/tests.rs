@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tombolo_clusterset::model::endpoint::Protocol;
-use tombolo_clusterset::network::{Call, Caller, Entry};
+use tombolo_clusterset::network::{Call, Caller, Entry, Origin};
 
 use super::*;
 
@@ -86,7 +86,7 @@ fn denial(network: &Network, client: &str, is_local: bool) -> Option<String> {
     let namespace = "shop".parse().unwrap();
     let caller = match network.pods.get(&address) {
         Some(pod) => network.caller(address, pod, ENTRY, &namespace),
-        None => Caller::unknown(address),
+        None => network.unknown_caller(address, None),
     };
 
     denial_of(network, &caller, is_local)
@@ -149,12 +149,20 @@ fn ingress_rules_apply_to_the_original_caller() {
             [true, true, true, false],
         ),
         (
+            "{from: [{ipBlock: {cidr: 192.168.0.0/24}}]}",
+            [false, false, false, true],
+        ),
+        (
+            "{from: [{ipBlock: {cidr: 0.0.0.0/0, except: [10.1.0.11/32]}}]}",
+            [true, false, true, true],
+        ),
+        (
             "{from: [{ipBlock: {cidr: 0.0.0.0/0, except: [169.254.169.254/32]}}]}",
             [true; 4],
         ),
         (
             "{from: [{ipBlock: {cidr: 0.0.0.0/0, except: [10.0.0.0/8]}}]}",
-            [false; 4],
+            [false, false, false, true],
         ),
     ] {
         let policy = format!("ingress: [{rule}]");
@@ -203,6 +211,7 @@ fn a_block_matches_the_client_of_another_clusters_load_balancer_by_its_address()
     for (block, expected) in [
         ("{cidr: 203.0.113.7/32}", true),
         ("{cidr: 203.0.113.8/32}", false),
+        ("{cidr: 10.0.0.0/8}", false),
         ("{cidr: 0.0.0.0/0, except: [10.0.0.0/8]}", true),
         ("{cidr: 0.0.0.0/0, except: [203.0.113.7/32]}", false),
     ] {
@@ -214,6 +223,18 @@ fn a_block_matches_the_client_of_another_clusters_load_balancer_by_its_address()
             "{block}"
         );
     }
+}
+
+#[test]
+fn a_block_for_the_nodes_matches_the_nodes_of_another_cluster_and_no_outside_host() {
+    let policy = "ingress: [{from: [{ipBlock: {cidr: 192.168.0.0/24}}]}]";
+    let network = network(&[("clusterset", FROM_TOMBOLO), ("ledger", policy)]);
+
+    let served = [Origin::Node, Origin::Pod, Origin::Outside].map(|origin| {
+        let caller = Caller::unknown([172, 16, 0, 1].into(), origin);
+        denial_of(&network, &caller, false).is_none()
+    });
+    assert_eq!(served, [true, false, false]);
 }
 
 #[test]
@@ -235,6 +256,14 @@ fn egress_rules_apply_to_the_pod_that_is_dialled() {
         ("{}", true),
         ("{to: [{ipBlock: {cidr: 10.0.0.0/8}}]}", true),
         ("{to: [{ipBlock: {cidr: 10.1.0.12/32}}]}", false),
+        (
+            "{to: [{ipBlock: {cidr: 10.0.0.0/8, except: [10.1.0.13/32]}}]}",
+            true,
+        ),
+        (
+            "{to: [{ipBlock: {cidr: 10.0.0.0/8, except: [10.1.0.12/32]}}]}",
+            false,
+        ),
     ] {
         let policy = format!("{{policyTypes: [Egress], egress: [{rule}]}}");
         let served = served(&[("a", &policy), ("clusterset", TO_TOMBOLO)]);

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::ops::Bound::{Excluded, Unbounded};
-use std::ops::RangeInclusive;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use super::{Block, Network};
+use super::{Block, Network, Origin};
 use crate::ServiceKey;
 use crate::model::pods::Pod;
 
@@ -25,6 +24,8 @@ pub struct Site {
     pub gateway_addresses: Vec<IpAddr>,
     /// The addresses from which nodes call: their own, and those of their tunnels and bridges.
     pub nodes: BTreeSet<IpAddr>,
+    /// Those among them that are the `InternalIP` of a node.
+    pub internal_ips: BTreeSet<IpAddr>,
     /// The ranges from which nodes give addresses to pods, sorted and without overlaps. Plugins that use the addresses of a VPC have none.
     pub pod_ranges: Vec<IpNet>,
     /// Further clients that the operator admits.
@@ -73,8 +74,23 @@ impl Network {
             || site.public_services.contains(service)
     }
 
+    /// What has `address`.
+    pub(super) fn origin_of(&self, address: IpAddr) -> Origin {
+        if self
+            .site
+            .as_ref()
+            .is_some_and(|site| site.internal_ips.contains(&address))
+        {
+            Origin::Node
+        } else if self.is_own(address) {
+            Origin::Pod
+        } else {
+            Origin::Outside
+        }
+    }
+
     /// Whether `address` is one for the pods or nodes of this cluster.
-    pub(super) fn is_own(&self, address: IpAddr) -> bool {
+    fn is_own(&self, address: IpAddr) -> bool {
         let site = self.site.as_ref();
         self.pods.contains_key(&address)
             || self.is_node(address)
@@ -115,36 +131,48 @@ impl Network {
         !self.pods.is_empty()
     }
 
-    /// Whether `block` has all pods of this cluster in the IP family of `like`.
-    pub(super) fn has_all_pods(&self, block: &Block, like: IpAddr) -> bool {
-        has_all(block, like, |range| {
-            let mut pods = self.pods.range(range).map(|(address, _)| *address);
-            let first = pods.next()?;
-            Some([first, pods.next_back().unwrap_or(first)])
+    /// Whether `block` [covers] the pods of this cluster in the IP family of `like`.
+    pub(super) fn covers_pods(&self, block: &Block, like: IpAddr) -> bool {
+        covers(block, like, |span| {
+            self.pods.range(span).map(|(address, _)| *address)
         })
     }
 
     /// The same for nodes.
-    pub(super) fn has_all_nodes(&self, block: &Block, like: IpAddr) -> bool {
-        has_all(block, like, |range| {
-            let nodes = self.site.as_ref()?.nodes.range(range);
-            Some([*nodes.clone().next()?, *nodes.clone().next_back()?])
-        })
+    pub(super) fn covers_nodes(&self, block: &Block, like: IpAddr) -> bool {
+        let site = self.site.as_ref();
+        site.is_some_and(|site| covers(block, like, |span| site.internal_ips.range(span).copied()))
     }
 }
 
-/// Whether `block` has all addresses of a set in the IP family of `like`. `ends` returns the set's lowest and highest one in a range.
-fn has_all(
+/// Whether the range of `block` has a whole set of addresses in the IP family of `like`, and its exceptions leave one of them.
+///
+/// An exception for a few addresses must not change the result. Otherwise, it would depend on the address of the newest pod.
+/// `members` lists the set between two bounds, in order.
+fn covers<I: DoubleEndedIterator<Item = IpAddr>>(
     block: &Block,
     like: IpAddr,
-    ends: impl Fn(RangeInclusive<IpAddr>) -> Option<[IpAddr; 2]>,
+    members: impl Fn((Bound<IpAddr>, Bound<IpAddr>)) -> I,
 ) -> bool {
-    let family = match like {
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into()..=Ipv4Addr::BROADCAST.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into()..=Ipv6Addr::from_bits(u128::MAX).into(),
+    let (lowest, highest) = match like {
+        IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::BROADCAST.into()),
+        IpAddr::V6(_) => (
+            Ipv6Addr::UNSPECIFIED.into(),
+            Ipv6Addr::from_bits(u128::MAX).into(),
+        ),
     };
-    let is_unused = |range: &IpNet| ends(range.network()..=range.broadcast()).is_none();
+    let all = || members((Included(lowest), Included(highest)));
+    let is_in_range = |end: Option<IpAddr>| end.is_some_and(|end| block.range.contains(&end));
+    if !is_in_range(all().next()) || !is_in_range(all().next_back()) {
+        return false;
+    }
 
-    ends(family).is_some_and(|ends| ends.iter().all(|end| block.range.contains(end)))
-        && block.except.iter().all(is_unused)
+    let mut next = all().next();
+    while let Some(member) = next {
+        let Some(exception) = block.except.iter().find(|range| range.contains(&member)) else {
+            return true;
+        };
+        next = members((Excluded(exception.broadcast()), Included(highest))).next();
+    }
+    false
 }

@@ -3,71 +3,10 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Block, Direction, Network, Party, Peer, PodPort, Policy, PolicyName, Rule, Selector, Site};
+use super::{Block, Caller, Direction, Network, Origin, Party, PodPort, Policy, PolicyName, Rule};
 use crate::Namespace;
 use crate::model::endpoint::Protocol;
-use crate::model::pods::{Labels, Pod};
-
-/// The original caller of a flow, as the gateway of its cluster describes it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Caller {
-    /// Its address in its own cluster.
-    pub address: IpAddr,
-    /// The namespace of its pod. None if it has no known pod.
-    pub namespace: Option<Namespace>,
-    /// The labels of that namespace in the caller's cluster. They count where the called cluster lacks the namespace.
-    pub namespace_labels: Option<Labels>,
-    /// The labels of its pod, if they are known.
-    pub labels: Option<Labels>,
-    /// What its egress policies allow. None if they allow the whole service.
-    pub egress: Option<Egress>,
-    /// Whether it may be a new pod. Its gateway then waits for that pod after a refusal, and asks again.
-    pub is_pending: bool,
-}
-
-impl Caller {
-    /// A caller without a known pod. It matches no selector.
-    #[must_use]
-    pub fn unknown(address: IpAddr) -> Self {
-        Self {
-            address,
-            namespace: None,
-            namespace_labels: None,
-            labels: None,
-            egress: None,
-            is_pending: false,
-        }
-    }
-}
-
-/// The egress rules of a caller, as far as they can concern one service.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Egress {
-    /// The policy that a denial names.
-    pub policy: PolicyName,
-    /// They read as the rules of a policy in the namespace of the service.
-    pub rules: Vec<Rule>,
-}
-
-impl Egress {
-    /// The denial of a call that no rule allows.
-    #[must_use]
-    pub fn denial(&self) -> Denial {
-        Denial {
-            direction: Direction::Egress,
-            policy: self.policy.clone(),
-        }
-    }
-}
-
-/// The port of the gateway that a client has connected to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Entry {
-    /// Its protocol.
-    pub protocol: Protocol,
-    /// Its number.
-    pub port: u16,
-}
+use crate::model::pods::Pod;
 
 /// A call that a gateway is about to connect to an endpoint of its cluster.
 #[derive(Debug, Clone, Copy)]
@@ -107,26 +46,13 @@ impl fmt::Display for Denial {
 }
 
 /// The policies that a gateway must apply to one pod in one direction.
-struct Restriction<'n> {
+pub(super) struct Restriction<'n> {
     /// The policy that a denial names.
-    name: &'n PolicyName,
-    rules: Vec<&'n Rule>,
+    pub(super) name: &'n PolicyName,
+    pub(super) rules: Vec<&'n Rule>,
 }
 
 impl Network {
-    /// Describes `pod`, which has connected from `address` to `entry`, for a call to a service in `namespace`.
-    #[must_use]
-    pub fn caller(&self, address: IpAddr, pod: &Pod, entry: Entry, namespace: &Namespace) -> Caller {
-        Caller {
-            address,
-            namespace: Some(pod.namespace().clone()),
-            namespace_labels: self.labels_of(pod.namespace()).cloned(),
-            labels: Some(pod.labels.clone()),
-            egress: self.egress(address, pod, entry, namespace),
-            is_pending: false,
-        }
-    }
-
     /// Decides about `call` as a network plugin would, if the caller's pod were in this cluster.
     ///
     /// # Errors
@@ -146,6 +72,27 @@ impl Network {
 
         self.judge_egress(call, pod, port)?;
         pod.map_or(Ok(()), |pod| self.judge_ingress(call, pod, port))
+    }
+
+    /// Whether policies deny `caller` of this cluster at each of `endpoints`, and there is one. They serve a service in `namespace`.
+    pub fn denies_at_all(
+        &self,
+        caller: &Caller,
+        namespace: &Namespace,
+        protocol: Protocol,
+        endpoints: impl Iterator<Item = SocketAddr>,
+    ) -> bool {
+        let mut verdicts = endpoints.map(|to| {
+            self.judge(Call {
+                caller,
+                shares_network: true,
+                namespace,
+                protocol,
+                to,
+            })
+        });
+
+        verdicts.next().is_some_and(|first| first.is_err()) && verdicts.all(|verdict| verdict.is_err())
     }
 
     /// Decides about a call between two addresses of this cluster, as its network plugin does.
@@ -185,25 +132,6 @@ impl Network {
         Ok(())
     }
 
-    /// The first policy whose egress rules the gateway must apply to some pods. Any new pod may be among them.
-    #[must_use]
-    pub fn first_egress_policy(&self, entry: Entry) -> Option<&PolicyName> {
-        let site = self.site.as_deref()?;
-        let port = gateway_port(site, entry);
-        let is_in_block = |block: &Block| site.is_gateway_in(block);
-        let gateway = self.party(Some(&site.gateway), &is_in_block);
-
-        let mut policies = self
-            .policies
-            .iter()
-            .filter(|(_, policy)| !policy.admits_any_caller);
-        let found = policies.find(|(name, policy)| {
-            let mut rules = policy.egress.iter().flatten();
-            rules.any(|rule| rule.allows(&name.namespace, &gateway, port))
-        });
-        found.map(|(name, _)| name)
-    }
-
     /// The policies that restrict `pod` in `direction`, with their rules.
     pub fn policies_of<'n>(
         &'n self,
@@ -235,7 +163,12 @@ impl Network {
 
         // An endpoint that is no pod, such as a managed database, has the same address for every cluster.
         let has_same_address = call.shares_network || pod.is_none();
-        let is_in_block = |block: &Block| has_same_address && block.contains(call.to.ip());
+        let is_in_block = |block: &Block| {
+            if has_same_address {
+                return block.contains(call.to.ip());
+            }
+            block.covers_pods && !block.excepts(call.to.ip())
+        };
         let callee = self.party(pod, &is_in_block);
 
         if egress
@@ -254,16 +187,12 @@ impl Network {
         };
 
         let Call { caller, to, .. } = call;
-        // The client of a load balancer has the same address for every cluster.
-        let is_outside = caller.namespace.is_none() && !self.is_own(caller.address);
         // A pod or node of another network could have any address of its kind here. But an exception for its address still holds.
-        let is_in_block = |block: &Block| {
-            if call.shares_network || (is_outside && block.contains(caller.address)) {
-                return block.contains(caller.address);
-            }
-            !block.excepts(caller.address)
-                && self.has_all_pods(block, to.ip())
-                && (caller.namespace.is_some() || self.has_all_nodes(block, to.ip()))
+        let is_in_block = |block: &Block| match caller.origin {
+            _ if call.shares_network => block.contains(caller.address),
+            Origin::Outside => block.contains(caller.address),
+            Origin::Pod => !block.excepts(caller.address) && self.covers_pods(block, to.ip()),
+            Origin::Node => !block.excepts(caller.address) && self.covers_nodes(block, to.ip()),
         };
         let namespace = caller.namespace.as_ref();
         let party = Party {
@@ -286,48 +215,13 @@ impl Network {
         })
     }
 
-    /// Only the exporter knows the labels and ports of its pods. So this resolves the namespaces, and leaves the rest to it.
-    fn egress(&self, address: IpAddr, pod: &Pod, entry: Entry, namespace: &Namespace) -> Option<Egress> {
-        let port = gateway_port(self.site.as_deref()?, entry);
-        let restriction = self.restriction(pod, Direction::Egress, port)?;
-        let callee = Party {
-            namespace: Some((namespace, self.labels_of(namespace))),
-            labels: None,
-            is_in_block: &|_| false,
-        };
-
-        let resolve = |peer: &Peer| match peer {
-            Peer::Pods { namespaces, pods } if callee.is_in(namespaces.as_ref(), pod.namespace()) => {
-                let pods = pods.clone();
-                vec![Peer::Pods {
-                    namespaces: None,
-                    pods,
-                }]
-            }
-            Peer::Pods { .. } => Vec::new(),
-            Peer::Block(block) if self.has_all_pods(block, address) => vec![peer.clone(), every_pod()],
-            Peer::Block(_) => vec![peer.clone()],
-        };
-
-        let mut rules = Vec::new();
-        for rule in restriction.rules {
-            if *rule == Rule::default() {
-                return None;
-            }
-
-            let peers: Vec<Peer> = rule.peers.iter().flat_map(resolve).collect();
-            if rule.peers.is_empty() || !peers.is_empty() {
-                let ports = rule.ports.clone();
-                rules.push(Rule { peers, ports });
-            }
-        }
-
-        let policy = restriction.name.clone();
-        Some(Egress { policy, rules })
-    }
-
     /// None if the gateway has nothing to apply: no policy admits it at `port`, or one admits all its callers.
-    fn restriction(&self, pod: &Pod, direction: Direction, port: PodPort<'_>) -> Option<Restriction<'_>> {
+    pub(super) fn restriction(
+        &self,
+        pod: &Pod,
+        direction: Direction,
+        port: PodPort<'_>,
+    ) -> Option<Restriction<'_>> {
         let site = self.site.as_deref()?;
         let is_in_block = |block: &Block| site.is_gateway_in(block);
         let gateway = self.party(Some(&site.gateway), &is_in_block);
@@ -357,7 +251,11 @@ impl Network {
         })
     }
 
-    fn party<'a>(&'a self, pod: Option<&'a Pod>, is_in_block: &'a dyn Fn(&Block) -> bool) -> Party<'a> {
+    pub(super) fn party<'a>(
+        &'a self,
+        pod: Option<&'a Pod>,
+        is_in_block: &'a dyn Fn(&Block) -> bool,
+    ) -> Party<'a> {
         Party {
             namespace: pod.map(|pod| (pod.namespace(), self.labels_of(pod.namespace()))),
             labels: pod.map(|pod| &pod.labels),
@@ -370,19 +268,4 @@ impl Network {
 /// its namespace.
 fn rank<'n>(name: &'n PolicyName, policy: &Policy, rules: &[Rule]) -> (bool, bool, &'n PolicyName) {
     (rules.is_empty(), policy.pods.is_empty(), name)
-}
-
-fn gateway_port(site: &Site, entry: Entry) -> PodPort<'_> {
-    PodPort {
-        protocol: entry.protocol,
-        number: entry.port,
-        names: &site.gateway.ports,
-    }
-}
-
-fn every_pod() -> Peer {
-    Peer::Pods {
-        namespaces: Some(Selector::default()),
-        pods: Selector::default(),
-    }
 }

@@ -163,9 +163,21 @@ pub struct Block {
     pub range: IpNet,
     /// Those that it leaves out.
     pub except: Vec<IpNet>,
+    /// Whether it covers the pods of the caller's cluster, and so those of other networks too. Only the egress rules in a flow say so.
+    pub covers_pods: bool,
 }
 
 impl Block {
+    /// The addresses of `range` without those of `except`.
+    #[must_use]
+    pub fn new(range: IpNet, except: Vec<IpNet>) -> Self {
+        Self {
+            range,
+            except,
+            covers_pods: false,
+        }
+    }
+
     /// Whether it has `address`.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {

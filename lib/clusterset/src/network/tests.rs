@@ -23,6 +23,7 @@ fn network(pods: &[&str], pod_ranges: &[&str]) -> Network {
         gateway: pod(None),
         gateway_addresses: Vec::new(),
         nodes: BTreeSet::from([address("192.168.0.1")]),
+        internal_ips: BTreeSet::from([address("192.168.0.1")]),
         pod_ranges: pod_ranges.iter().map(|range| range.parse().unwrap()).collect(),
         client_ranges: vec!["172.16.0.0/24".parse().unwrap()],
         public_services: BTreeSet::from([ServiceKey::parse("shop/public").unwrap()]),
@@ -92,22 +93,22 @@ fn a_starting_pod_may_have_any_address_unless_the_plugin_keeps_to_the_ranges_of_
 }
 
 #[test]
-fn a_block_has_all_pods_only_if_it_leaves_none_out() {
+fn a_block_covers_the_pods_if_its_range_has_all_and_its_exceptions_leave_one() {
     let network = network(&["10.1.0.5", "10.1.2.5", "fd00::5"], &[]);
 
     for (range, except, expected) in [
-        ("0.0.0.0/0", None, true),
-        ("10.1.0.0/16", Some("10.1.1.0/24"), true),
-        ("10.1.0.0/16", Some("10.1.2.0/24"), false),
-        ("10.1.0.0/24", None, false),
-        ("::/0", None, false),
+        ("0.0.0.0/0", &[][..], true),
+        ("10.1.0.0/16", &["10.1.1.0/24"], true),
+        ("10.1.0.0/16", &["10.1.0.5/32"], true),
+        ("10.1.0.0/16", &["10.1.2.0/24", "10.1.0.0/24"], false),
+        ("0.0.0.0/0", &["0.0.0.0/0"], false),
+        ("10.1.0.0/24", &[], false),
+        ("::/0", &[], false),
     ] {
-        let block = Block {
-            range: range.parse().unwrap(),
-            except: except.iter().map(|range| range.parse().unwrap()).collect(),
-        };
+        let except = except.iter().map(|range| range.parse().unwrap()).collect();
+        let block = Block::new(range.parse().unwrap(), except);
         assert_eq!(
-            network.has_all_pods(&block, address("10.0.0.1")),
+            network.covers_pods(&block, address("10.0.0.1")),
             expected,
             "{block:?}"
         );

@@ -88,6 +88,9 @@ impl Client {
                 ErrorKind::Denied => {
                     "the access rules of the service deny the call; the log of its gateway names the rule"
                 }
+                _ if error.is_of_network_policy() => {
+                    "a NetworkPolicy denies the call; the log of the gateway names it"
+                }
                 _ => &error.detail,
             };
             flow.refuse(error.refusal(), detail).await;

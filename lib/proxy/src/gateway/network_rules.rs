@@ -13,7 +13,7 @@ use tombolo_clusterset::mesh::GATEWAY_PORT;
 use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::name::excerpt;
 use tombolo_clusterset::model::platform::Platform;
-use tombolo_clusterset::network::{Age, Call, Caller, Denial, Egress, Entry, Network};
+use tombolo_clusterset::network::{Age, Call, Caller, Denial, Egress, Entry, Network, Origin};
 use tombolo_clusterset::{ClusterId, Namespace};
 use tombolo_trust::{SpiffeId, Subject};
 use tombolo_tunnel::{IncomingFlow, Kind, Refusal, Transport};
@@ -82,22 +82,20 @@ impl Arrival {
         }
 
         let snapshot = process.snapshots.current();
-        let unknown = Caller::unknown(header.client.ip().to_canonical());
+        let peer = tunnel.remote_addr().ip().to_canonical();
         let caller = match (
             snapshot.and_then(|snapshot| snapshot.platform(cluster)),
             tunnel.peer_kind(),
         ) {
             // A machine could name any client.
             (Some(Platform::Machine), _) => Some(Arc::new(Caller {
-                address: tunnel.remote_addr().ip().to_canonical(),
                 is_pending: header.caller.as_ref().is_some_and(|caller| caller.is_pending),
-                ..unknown
+                ..Caller::unknown(peer, Origin::Outside)
             })),
             (_, Kind::Gateway) => header.caller.clone(),
             (Some(Platform::Kubernetes), Kind::Sidecar) => Some(Arc::new(Caller {
-                address: tunnel.remote_addr().ip().to_canonical(),
                 namespace: namespace_of(&header.source),
-                ..unknown
+                ..Caller::unknown(peer, Origin::Pod)
             })),
             (None, Kind::Sidecar) => None,
         };
@@ -116,8 +114,8 @@ impl Arrival {
 /// The results for the newest network. A pod can have a thousand policies, and calls few services.
 #[derive(Debug, Default)]
 pub(super) struct NetworkRules {
-    callers: Remembered<(IpAddr, Entry, Namespace), Arc<Caller>>,
-    verdicts: Remembered<Question, Result<(), Denial>>,
+    callers: ResultCache<(IpAddr, Entry, Namespace), Arc<Caller>>,
+    verdicts: ResultCache<Question, Result<(), Denial>>,
 }
 
 /// All that a verdict depends on besides the network.
@@ -208,21 +206,10 @@ impl NetworkRules {
 
             let snapshot = upstream.process.snapshots.current()?;
             let (import, port) = id.find(&snapshot)?;
-            let is_denied = |to| {
-                let call = Call {
-                    caller: &caller,
-                    shares_network: true,
-                    namespace: &id.service.namespace,
-                    protocol: id.protocol,
-                    to,
-                };
-                network.judge(call).is_err()
-            };
-
             let endpoints = import.clusters.get(&snapshot.cluster)?.endpoints(port, None);
-            let mut denials =
-                endpoints.map(|(endpoint, number)| is_denied(SocketAddr::new(endpoint.address, number)));
-            Some(denials.next()? && denials.all(|is_denied| is_denied))
+            let addresses = endpoints.map(|(endpoint, number)| SocketAddr::new(endpoint.address, number));
+
+            Some(network.denies_at_all(&caller, &id.service.namespace, id.protocol, addresses))
         };
         denies().unwrap_or(false)
     }
@@ -241,13 +228,10 @@ impl NetworkRules {
 
         let egress = Box::pin(admit_unknown(upstream, network, client, id)).await?;
         Ok(self.describe(network, client, id).unwrap_or_else(|| {
-            let namespace = client.namespace.as_ref();
             Arc::new(fit_caller(Caller {
-                namespace: namespace.cloned(),
-                namespace_labels: namespace.and_then(|name| network.labels_of(name)).cloned(),
                 egress,
                 is_pending: upstream.pods.is_pending(network, client.address),
-                ..Caller::unknown(client.address)
+                ..network.unknown_caller(client.address, client.namespace.as_ref())
             }))
         }))
     }
@@ -294,46 +278,21 @@ async fn admit_unknown(
     if network.is_node(address) || network.first_egress_policy(entry).is_none() {
         return Ok(None);
     }
+
+    let caller = network.unknown_caller(address, client.namespace.as_ref());
+    let possible_egress = |network: &Network| {
+        network.possible_egress(&caller, entry, &id.service.namespace, process.now_unix())
+    };
     if pods.is_pending(network, address) {
         *network = known(pods.wait_for(address, process).await)?;
     } else if network.age < Age::Expired {
-        let is_decided =
-            |network: &Network| possible_egress(network, client, id, process.now_unix()).is_none();
-        *network = known(pods.network_when(is_decided).await)?;
+        *network = known(
+            pods.network_when(|network| possible_egress(network).is_none())
+                .await,
+        )?;
     }
 
-    Ok(possible_egress(network, client, id, process.now_unix()))
-}
-
-/// The egress rules of the pods that may have the address of `client` without being listed. Only the rules that all of them
-/// have count, and none if these pods are unknown.
-fn possible_egress(network: &Network, client: &LocalClient, id: &PortId, now_unix: u64) -> Option<Egress> {
-    let LocalClient { address, entry, .. } = *client;
-    if network.pods.contains_key(&address) {
-        return None;
-    }
-
-    if network.age > Age::Current {
-        return network.first_egress_policy(entry).map(|policy| Egress {
-            policy: policy.clone(),
-            rules: Vec::new(),
-        });
-    }
-
-    let mut possible = network
-        .may_have(address, now_unix)
-        .filter(|(_, pod)| {
-            client
-                .namespace
-                .as_ref()
-                .is_none_or(|proven| proven == pod.namespace())
-        })
-        .filter_map(|(_, pod)| network.caller(address, pod, entry, &id.service.namespace).egress);
-    let mut common = possible.next()?;
-    for other in possible {
-        common.rules.retain(|rule| other.rules.contains(rule));
-    }
-    Some(common)
+    Ok(possible_egress(network))
 }
 
 fn judge(network: &Network, question: &Question) -> Result<(), Denial> {
@@ -385,7 +344,7 @@ fn deny(upstream: &Upstream, arrival: &Arrival, caller: &Caller, id: &PortId, de
                 "call denied by a NetworkPolicy"
             );
         });
-    FlowError::new(ErrorKind::Denied, denial)
+    FlowError::new(ErrorKind::Refused(Refusal::NetworkPolicy), denial)
 }
 
 fn refuse_outside_host(upstream: &Upstream, client: IpAddr, id: &PortId) -> FlowError {
@@ -406,15 +365,15 @@ fn refuse_outside_host(upstream: &Upstream, client: IpAddr, id: &PortId) -> Flow
 
 /// The results of a pure function of one network. A newer network replaces all of them.
 #[derive(Debug)]
-struct Remembered<K, V>(Mutex<(Weak<Network>, HashMap<K, V>)>);
+struct ResultCache<K, V>(Mutex<(Weak<Network>, HashMap<K, V>)>);
 
-impl<K, V> Default for Remembered<K, V> {
+impl<K, V> Default for ResultCache<K, V> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K: Eq + Hash, V: Clone> Remembered<K, V> {
+impl<K: Eq + Hash, V: Clone> ResultCache<K, V> {
     fn get(&self, network: &Arc<Network>, key: K, compute: impl FnOnce(&K) -> V) -> V {
         let (known, results) = &mut *self.0.lock();
         if known.as_ptr() != Arc::as_ptr(network) || results.len() >= REMEMBERED_MAX {

@@ -327,6 +327,7 @@ impl Dialler for Connection {
                     .is_some_and(|snapshot| snapshot.lease(cluster) == Some(Lease::Alive))
             };
             let_exporters_choose(&mut route.attempts, is_current);
+            let planned = route.attempts.len();
             let admitted = rules
                 .admit(upstream, arrival, &mut caller, port, &mut route.attempts)
                 .await;
@@ -337,6 +338,7 @@ impl Dialler for Connection {
             route.pod = caller.pod.clone();
             route.caller.clone_from(&caller.original);
             let mut connected = upstream.connect(&route).await?;
+            connected.was_denied |= route.attempts.len() < planned;
 
             if let Some(sender) = self.first_backend.lock().take() {
                 // An error means that the client has gone.

@@ -71,6 +71,11 @@ impl FlowError {
         Self::new(ErrorKind::Abandoned, "the client went away")
     }
 
+    /// Whether a NetworkPolicy denies the caller. The client then sees a failed connection, as it does without a gateway.
+    pub(crate) fn is_of_network_policy(&self) -> bool {
+        self.kind == ErrorKind::Refused(Refusal::NetworkPolicy)
+    }
+
     /// The reason that a peer gets.
     #[must_use]
     pub fn refusal(&self) -> Refusal {

@@ -376,7 +376,9 @@ impl<'t> FlowRecord<'t> {
             }
             Ok(end) => tracing::debug!(%destination, %client, ?end, "flow ended"),
             // Denied calls have a line of their own.
-            Err(error) if matches!(error.kind, Abandoned | Denied | PortCheck) => {
+            Err(error)
+                if matches!(error.kind, Abandoned | Denied | PortCheck) || error.is_of_network_policy() =>
+            {
                 tracing::debug!(%destination, %client, %error, "flow ended");
             }
             Err(error) => self.telemetry.process.warn(|suppressed| {

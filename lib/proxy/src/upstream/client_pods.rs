@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tombolo_clusterset::network::{Age, Caller, Network};
+use tombolo_clusterset::network::{Age, Caller, Network, Origin};
 use tombolo_tunnel::ClientPod;
 use tombolo_wire::convert::network::fit_caller;
 
@@ -129,6 +129,7 @@ impl ClientPods {
         if let Some((network, pod)) = network.as_ref().zip(pod)
             && caller.namespace.get_or_insert_with(|| pod.namespace().clone()) == pod.namespace()
         {
+            caller.origin = Origin::Pod;
             caller.labels = Some(pod.labels.clone());
             caller.namespace_labels = network.labels_of(pod.namespace()).cloned();
         }

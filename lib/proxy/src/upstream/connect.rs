@@ -133,6 +133,8 @@ pub(crate) struct BackendConnection {
     pub(crate) retirement: Retirement,
     /// How many attempts were made.
     pub(crate) attempts: usize,
+    /// Whether a policy has denied an earlier attempt. That concerns only this caller, so it must not move the calls of others.
+    pub(crate) was_denied: bool,
 }
 
 /// The result of one attempt.
@@ -164,6 +166,7 @@ impl BackendConnection {
             },
             retirement: success.retirement,
             attempts,
+            was_denied: false,
         }
     }
 
@@ -329,7 +332,12 @@ async fn race_attempts(
             Some((number, result)) = pending.next() => {
                 let Some(attempt) = attempts.get(number) else { break };
                 match result {
-                    Ok(success) => return Ok(BackendConnection::new(attempt, success, made)),
+                    Ok(success) => {
+                        return Ok(BackendConnection {
+                            was_denied: reasons.iter().any(ConnectError::is_of_network_policy),
+                            ..BackendConnection::new(attempt, success, made)
+                        });
+                    }
                     Err(error) => {
                         tracing::debug!(flow = %route.callee, ?attempt, %error, "attempt failed");
                         remote.remove(&number);

@@ -9,7 +9,8 @@ use tombolo_clusterset::Namespace;
 use tombolo_clusterset::model::name::excerpt;
 use tombolo_clusterset::model::pods::{Labels, NamedPort, Pod};
 use tombolo_clusterset::network::{
-    Block, Caller, Egress, Peer, Policy, PolicyName, PortRule, Ports, Requirement, Rule, Selector, Site,
+    Block, Caller, Egress, Origin, Peer, Policy, PolicyName, PortRule, Ports, Requirement, Rule, Selector,
+    Site,
 };
 
 use super::{InvalidField, address, address_bytes, known_value, port, service_key};
@@ -47,6 +48,11 @@ pub fn fit_caller(mut caller: Caller) -> Caller {
 impl From<&Caller> for v1::NetworkCaller {
     fn from(caller: &Caller) -> Self {
         let text = |labels: &Labels| labels.as_str().to_owned();
+        let origin = match caller.origin {
+            Origin::Pod => v1::network_caller::Origin::Pod,
+            Origin::Node => v1::network_caller::Origin::Node,
+            Origin::Outside => v1::network_caller::Origin::Outside,
+        };
 
         Self {
             address: address_bytes(caller.address),
@@ -62,6 +68,7 @@ impl From<&Caller> for v1::NetworkCaller {
                 rules: egress.rules.iter().map(Into::into).collect(),
             }),
             pending: caller.is_pending,
+            origin: origin.into(),
         }
     }
 }
@@ -80,6 +87,11 @@ impl TryFrom<&v1::NetworkCaller> for Caller {
 
         Ok(Self {
             address: address("address", &caller.address)?,
+            origin: match caller.origin() {
+                v1::network_caller::Origin::Pod => Origin::Pod,
+                v1::network_caller::Origin::Node => Origin::Node,
+                v1::network_caller::Origin::Outside => Origin::Outside,
+            },
             namespace: known.map(namespace).transpose()?,
             namespace_labels: caller.namespace_labels.as_deref().map(Labels::from),
             labels: caller.labels.as_deref().map(Labels::from),
@@ -148,6 +160,7 @@ fn peer_message(peer: &Peer) -> v1::NetworkPeer {
         Peer::Block(block) => v1::NetworkPeer {
             range: block.range.to_string(),
             except: texts(&block.except),
+            covers_pods: block.covers_pods,
             ..v1::NetworkPeer::default()
         },
     }
@@ -164,6 +177,7 @@ fn peer(peer: &v1::NetworkPeer) -> Result<Peer, InvalidField> {
     Ok(Peer::Block(Block {
         range: range(&peer.range)?,
         except: ranges(&peer.except)?,
+        covers_pods: peer.covers_pods,
     }))
 }
 
@@ -274,6 +288,7 @@ impl From<&Site> for v1::NetworkSite {
                 .map(address_bytes)
                 .collect(),
             nodes: site.nodes.iter().copied().map(address_bytes).collect(),
+            internal_ips: site.internal_ips.iter().copied().map(address_bytes).collect(),
             pod_ranges: texts(&site.pod_ranges),
             client_ranges: texts(&site.client_ranges),
             public_services: site.public_services.iter().map(Into::into).collect(),
@@ -294,6 +309,7 @@ impl TryFrom<&v1::NetworkSite> for Site {
             gateway: pod(&site.account, site.gateway.as_ref())?,
             gateway_addresses: addresses(&site.gateway_addresses)?,
             nodes: addresses(&site.nodes)?,
+            internal_ips: addresses(&site.internal_ips)?,
             pod_ranges: ranges(&site.pod_ranges)?,
             client_ranges: ranges(&site.client_ranges)?,
             public_services: public.collect::<Result<_, _>>()?,

@@ -95,6 +95,24 @@ fn the_policies_stay_in_force_without_an_agent() {
     tally.assert_equal("without agents");
 }
 
+#[test]
+#[ignore = "takes minutes; `make same-callers` runs it"]
+fn denied_callers_do_not_roll_back_a_drain() {
+    let stage = Stage::start(&binary(), true);
+    let case = Case::only_frontend(0);
+    stage.apply_case(&case);
+
+    let url = stage::clusterset_url("plain", case.port);
+    for caller in CALLERS {
+        stage.keep_calling(caller, &url);
+    }
+
+    let drained = stage.tombolo(&["drain", "c1", "--force", "--steps=50,0", "--step-duration=15s"]);
+    assert!(drained.status.success(), "{drained:?}");
+    let statuses = CALLERS.map(|caller| stage.call(caller, std::slice::from_ref(&url)).concat());
+    assert_eq!(statuses, ["200", "200", "000", "000", "503"]);
+}
+
 /// The results of all compared calls.
 #[derive(Debug, Default)]
 struct Tally {

@@ -10,7 +10,7 @@ use tombolo_traffic::name::ISTIO_ROOT_NAMESPACE;
 
 use crate::commands::check::Findings;
 
-/// Annotations that begin like this belong to the old object, and say nothing about its load balancer.
+/// The prefixes of annotations that deployment tools add. They do not configure a load balancer.
 const OF_TOOLS: [&str; 4] = [
     "argocd.argoproj.io/",
     "cloud.google.com/neg-status",

@@ -16,7 +16,7 @@ use crate::codec::Version;
 use crate::codec::h2::growth::WindowGrowth;
 use crate::http::downstream::{Role, Session};
 use crate::http::target::{HttpTarget, limit};
-use crate::telemetry::ErrorKind;
+use crate::telemetry::{ErrorKind, FlowError};
 use crate::upstream::connection::{Connection, Terms};
 use crate::upstream::counts::{ConnectionPermit, RequestPermit};
 use crate::upstream::endpoints::{Endpoint, Endpoints};
@@ -76,8 +76,8 @@ impl<'d> Dial<'d> {
         };
 
         let now = session.upstream.process.now();
-        let in_cluster = OpenCall::begin(session, self.endpoints.failover(), &chosen.labels.cluster, now);
-        let dialled = self.open(permit).await;
+        let mut in_cluster = OpenCall::begin(session, self.endpoints.failover(), &chosen.labels.cluster, now);
+        let dialled = self.open(permit, &mut in_cluster).await;
         in_cluster.finish_dial(dialled.as_ref().map(|lease| &*lease.endpoint));
 
         session.downstream.has_dialled();
@@ -107,7 +107,7 @@ impl<'d> Dial<'d> {
             .find_map(|one| self.pooled(one).or_else(|| shared(one)))
     }
 
-    async fn open(&self, permit: ConnectionPermit) -> Result<Lease, Failure> {
+    async fn open(&self, permit: ConnectionPermit, in_cluster: &mut OpenCall<'_>) -> Result<Lease, Failure> {
         let Self {
             session,
             target,
@@ -115,7 +115,7 @@ impl<'d> Dial<'d> {
             ..
         } = *self;
         let process = &session.upstream.process;
-        let (endpoint, connected) = self.connect().await?;
+        let (endpoint, connected) = self.connect(in_cluster).await?;
 
         // The race may have ended at an endpoint to which the client has a connection already.
         if let Some(lease) = demand.http2.then(|| self.pooled(endpoint)).flatten() {
@@ -157,7 +157,10 @@ impl<'d> Dial<'d> {
     }
 
     /// Connects to the chosen endpoint, or to the next one that accepts.
-    async fn connect(&self) -> Result<(&'d Arc<Endpoint>, BackendConnection), Failure> {
+    async fn connect(
+        &self,
+        in_cluster: &mut OpenCall<'_>,
+    ) -> Result<(&'d Arc<Endpoint>, BackendConnection), Failure> {
         let Self {
             session,
             target,
@@ -206,6 +209,14 @@ impl<'d> Dial<'d> {
                 Failure::unreachable(format!("no endpoint accepted a connection within {ms} ms"))
             })?,
         };
+
+        // A denial concerns one caller, and all clients of a gateway share its opinion of a cluster.
+        if connected
+            .as_ref()
+            .map_or_else(FlowError::is_of_network_policy, |connected| connected.was_denied)
+        {
+            in_cluster.dismiss();
+        }
         let connected = connected.map_err(|error| match error.kind {
             ErrorKind::Forbidden => Failure::new(403, None, error.detail),
             ErrorKind::OverLimit => Failure::new(429, None, error.detail),

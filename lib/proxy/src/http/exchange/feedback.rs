@@ -66,7 +66,7 @@ impl<'f> Feedback<'f> {
 
     /// The try ends, and its endpoint is not the cause.
     pub(super) fn dismiss(&mut self) {
-        self.in_cluster.finish(None);
+        self.in_cluster.dismiss();
     }
 
     /// The cluster has refused the try at its limit. That counts neither against it nor against the endpoint.
@@ -197,6 +197,11 @@ impl<'o> OpenCall<'o> {
             Err(failure) => Some(CallEnd::answered(failure.status)),
         };
         self.finish(end);
+    }
+
+    /// Ends the call without counting it for or against its cluster.
+    pub(super) fn dismiss(&mut self) {
+        self.finish(None);
     }
 
     fn finish(&mut self, end: Option<CallEnd>) {

@@ -104,6 +104,11 @@ impl ConnectError {
         matches!(self, Self::Tunnel(OpenError::Refused { refusal, .. }) if *refusal == Refusal::Full)
     }
 
+    /// Whether a NetworkPolicy denies the caller.
+    pub(super) fn is_of_network_policy(&self) -> bool {
+        matches!(self, Self::Tunnel(OpenError::Refused { refusal, .. }) if *refusal == Refusal::NetworkPolicy)
+    }
+
     /// Whether another attempt may succeed. A refusal can concern the caller and hold everywhere.
     pub(super) fn may_try_elsewhere(&self) -> bool {
         match self {
@@ -134,6 +139,9 @@ pub(super) fn not_connected(callee: &Callee, reasons: &[ConnectError]) -> FlowEr
     let (kind, text) = match reasons {
         [] => (ErrorKind::NotConnected, "no backend answered in time".to_owned()),
         _ if reasons.iter().all(denies) => (ErrorKind::Forbidden, texts.join("; ")),
+        _ if reasons.iter().all(ConnectError::is_of_network_policy) => {
+            (ErrorKind::Refused(Refusal::NetworkPolicy), texts.join("; "))
+        }
         _ if reasons.iter().all(ConnectError::is_full) => {
             (ErrorKind::Refused(Refusal::Full), texts.join("; "))
         }

@@ -167,6 +167,7 @@ pub(super) mod tests {
             gateway: Pod::clone(&pod),
             gateway_addresses: vec!["fd00::1".parse().unwrap()],
             nodes: ["10.0.0.1".parse().unwrap()].into(),
+            internal_ips: ["10.0.0.2".parse().unwrap()].into(),
             pod_ranges: vec!["10.1.0.0/24".parse().unwrap()],
             client_ranges: vec!["10.2.0.0/24".parse().unwrap()],
             public_services: [account.parse().unwrap()].into(),
@@ -196,6 +197,7 @@ pub(super) mod tests {
         let block = Peer::Block(Block {
             range: "10.0.0.0/8".parse().unwrap(),
             except: vec!["10.1.0.0/16".parse().unwrap()],
+            covers_pods: true,
         });
         let port = |ports| PortRule {
             protocol: Protocol::Tcp,

@@ -160,18 +160,23 @@ impl Stage {
     }
 
     pub(super) fn call_from_new_pod(&self, caller: Caller, number: u16, url: &str) -> String {
-        let name = format!("new-{number}");
+        self.first_line_of(
+            caller,
+            &format!("new-{number}"),
+            &format!("{} || true", curl(url)),
+        )
+    }
+
+    /// Starts a pod like `caller` with this `name`, and returns the first line that its `script` prints.
+    fn first_line_of(&self, caller: Caller, name: &str, script: &str) -> String {
         let namespace = format!("--namespace={}", caller.namespace);
-        apply(
-            self.one(),
-            &caller.pod(&name, &format!("{} || true", curl(url))).to_string(),
-        );
+        apply(self.one(), &caller.pod(name, script).to_string());
 
         within(TIMEOUT, "the new pod has called", || {
             let log = self
                 .one()
                 .plane()
-                .run_kubectl(&["logs", &name, &namespace, "--container=app"]);
+                .run_kubectl(&["logs", name, &namespace, "--container=app"]);
             let log = log.map_err(|error| error.to_string())?;
             log.lines()
                 .next()
@@ -179,6 +184,12 @@ impl Stage {
                 .ok_or_else(|| "it has printed nothing".to_owned())
         })
         .0
+    }
+
+    /// Starts a pod like `caller` that calls `url` for ten minutes, and waits for its first call.
+    pub(super) fn keep_calling(&self, caller: Caller, url: &str) {
+        let script = format!("for _ in $(seq 3000); do {}; sleep 0.2; done", curl(url));
+        self.first_line_of(caller, &format!("steady-{}", caller.name), &script);
     }
 
     fn await_served(&self, cluster: &Cluster, caller: Caller, urls: &[String]) {

@@ -1,6 +1,6 @@
 //! The substitute of a TrafficPolicy.
 //!
-//! A rate limit with a problem of its own is left out. Without its key or its exceptions, it would refuse calls that nobody has limited.
+//! An invalid rate limit is left out. Without its key or its exceptions, it would refuse calls that nobody has limited.
 
 use serde_json::{Value, json};
 
