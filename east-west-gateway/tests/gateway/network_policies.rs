@@ -383,39 +383,35 @@ fn cpu_time() -> Duration {
 #[tokio::test]
 #[ignore = "needs an idle machine; `make timing` runs it"]
 async fn a_thousand_policies_add_at_most_a_tenth_to_the_cpu_of_a_connection() {
-    const CONNECTIONS: u32 = 500;
-    let clusters = Clusters::start(Transport::Auto).await;
-    let measure = async || {
-        let began = cpu_time();
-        for _ in 0..CONNECTIONS {
-            assert!(clusters.is_served(FRONTEND, REMOTE).await);
+    let open = Clusters::start(Transport::Auto).await;
+    open.await_served([true; 3]).await;
+
+    let restricted = Clusters::start(Transport::Auto).await;
+    for number in 0..998 {
+        let name = format!("service-{number}");
+        let policy = Policy {
+            ingress: only_frontend().ingress,
+            ..egress(&name, "ledger")
+        };
+        restricted.apply(&name, &policy);
+    }
+    restricted.apply("frontend", &egress("frontend", "ledger"));
+    restricted.apply("ledger", &only_frontend());
+    restricted.await_served([true, false, false]).await;
+
+    // Short turns give both sides the same speed of the processor.
+    let mut times = [Duration::ZERO; 2];
+    for _ in 0..100 {
+        for (clusters, time) in [&open, &restricted].into_iter().zip(&mut times) {
+            let began = cpu_time();
+            for _ in 0..30 {
+                assert!(clusters.is_served(FRONTEND, REMOTE).await);
+            }
+            *time += cpu_time() - began;
         }
-        (cpu_time() - began) / CONNECTIONS
-    };
-    let mut ratios = Vec::new();
-
-    for _ in 0..7 {
-        clusters.change(|network| network.policies.clear());
-        clusters.await_served([true; 3]).await;
-        let without = measure().await;
-
-        for number in 0..998 {
-            let name = format!("service-{number}");
-            let policy = Policy {
-                ingress: only_frontend().ingress,
-                ..egress(&name, "ledger")
-            };
-            clusters.apply(&name, &policy);
-        }
-        clusters.apply("frontend", &egress("frontend", "ledger"));
-        clusters.apply("ledger", &only_frontend());
-        clusters.await_served([true, false, false]).await;
-        let with = measure().await;
-
-        println!("{with:?} with policies, {without:?} without");
-        ratios.push(with.div_duration_f64(without));
     }
 
-    ratios.sort_by(f64::total_cmp);
-    assert!(ratios[ratios.len() / 2] <= 1.1, "{ratios:?}");
+    let ratio = times[1].div_duration_f64(times[0]);
+    println!("with policies, a connection takes {ratio:.3} times the CPU: {times:?}");
+    assert!(ratio <= 1.1);
 }
