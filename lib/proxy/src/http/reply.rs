@@ -98,7 +98,7 @@ impl Reply<'_> {
         sink.finish().await
     }
 
-    /// Resolves when an HTTP/2 client cancels the request. Call it only before the final head.
+    /// Resolves when an HTTP/2 client cancels the request. Call it before the final head, or after the end of the response.
     pub(crate) async fn cancelled(&mut self) -> io::Error {
         match self {
             Self::Http2(respond, _) => cancellation(poll_fn(|cx| respond.poll_reset(cx)).await),

@@ -333,9 +333,12 @@ impl<'t> Try<'t> {
             // request after it.
             progress.lock().record.finish();
             retries.running.end();
+            drop(client);
 
             tokio::select! {
                 sent = upload.finished(uploading) => sent.map_err(TryError::Client)?,
+                // An upload that waits for the server does not notice the client's reset.
+                error = reply.cancelled() => return Err(TryError::Client(error)),
                 _ = download.peer_ended() => {}
                 () = at(self.deadline.map(Into::into)) => {}
             }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use h2::Reason;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::server::SendResponse;
+use h2::{Reason, SendStream};
 use http::{Request, Response};
 use std::future::poll_fn;
 use std::io::{self, Write};
@@ -30,6 +30,7 @@ pub(super) const CASES: &[fn(&mut Lab) -> Check] = &[
     watches_block_no_plain_request,
     timeouts_replace_a_frozen_connection,
     a_refused_upload_is_refused_to_its_client,
+    the_reset_of_a_denied_upload_reaches_its_server,
     single_errors_move_no_client_of_a_gateway,
     unready_pods_keep_their_connections,
 ];
@@ -39,6 +40,9 @@ const QUIET: Duration = Duration::from_millis(2_500);
 
 /// The time for a call at the server. A burst then has many calls open.
 const WORK: Duration = Duration::from_millis(10);
+
+/// The bytes that a server takes of a stream before it reads them (RFC 9113 §6.9.2).
+const WINDOW: usize = 65_535;
 
 /// Runs `case` against a new gRPC server on each of `ways`. The server allows so many `streams` on a connection.
 fn on_channels(
@@ -259,6 +263,26 @@ fn a_refused_upload_is_refused_to_its_client(lab: &mut Lab) -> Check {
     )
 }
 
+/// The server allows one stream, so the last call passes only after the reset.
+fn the_reset_of_a_denied_upload_reaches_its_server(lab: &mut Lab) -> Check {
+    on_channels(
+        lab,
+        &[Way::Direct, Way::Gateways, Way::One, Way::Far],
+        1,
+        async |channel, way| {
+            let first = channel.call("/call").await;
+            let (response, mut upload) = channel.open_stream("/deny").await.expect("it is sent");
+            upload
+                .send_data(vec![0; 4 * WINDOW].into(), false)
+                .expect("it is sent");
+
+            response.await.expect("the server answers");
+            upload.send_reset(Reason::CANCEL);
+            assert_eq!(channel.call("/call").await, first, "{way:?}");
+        },
+    )
+}
+
 /// Each pod answers with its number, and with the status in the path.
 fn numbered(service: &Service) -> Vec<Server> {
     let start = |(number, address): (usize, &SocketAddr)| {
@@ -339,11 +363,15 @@ impl Channel {
         Self { address, sender }
     }
 
-    async fn begin(&self, path: &str, body: Bytes) -> Result<ResponseFuture, h2::Error> {
+    async fn open_stream(&self, path: &str) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
         let request = Request::post(format!("http://app{path}")).header("content-type", "application/grpc");
         let request = request.body(()).expect("a valid request");
 
-        let (response, mut stream) = self.sender.clone().ready().await?.send_request(request, false)?;
+        self.sender.clone().ready().await?.send_request(request, false)
+    }
+
+    async fn begin(&self, path: &str, body: Bytes) -> Result<ResponseFuture, h2::Error> {
+        let (response, mut stream) = self.open_stream(path).await?;
         stream.send_data(body, true)?;
         Ok(response)
     }
@@ -383,6 +411,7 @@ async fn serve(stream: TcpStream, number: usize, streams: u32) -> io::Result<()>
         match request.uri().path() {
             path if is_frozen || path == "/quiet" => unanswered.push((request, respond)),
             "/refuse" => drop(tokio::spawn(refuse(request, respond))),
+            "/deny" => drop(tokio::spawn(deny(request, respond))),
             path => {
                 is_frozen = path == "/freeze";
                 if path == "/goaway" {
@@ -408,6 +437,21 @@ async fn refuse(request: Request<h2::RecvStream>, mut respond: SendResponse<Byte
     read_body(request).await?;
     respond.send_reset(Reason::REFUSED_STREAM);
     Ok(())
+}
+
+/// Answers when the upload is blocked, and leaves the reset to the client.
+async fn deny(request: Request<h2::RecvStream>, mut respond: SendResponse<Bytes>) -> Result<(), h2::Error> {
+    let mut body = request.into_body();
+    let mut received = 0;
+    while received < WINDOW
+        && let Some(data) = body.data().await
+    {
+        received += data?.len();
+    }
+
+    let response = Response::builder().header("grpc-status", 7).body(());
+    let mut stream = respond.send_response(response.expect("a valid response"), true)?;
+    poll_fn(|cx| stream.poll_reset(cx)).await.map(drop)
 }
 
 async fn answer(
