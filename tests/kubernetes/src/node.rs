@@ -231,6 +231,9 @@ impl Node {
             "--enable-cni=false".into(),
         ];
         let ranges = cluster.spec.service_cidrs.iter();
+        if ranges.clone().any(|range| range.addr().is_ipv6()) {
+            argv.push("--enable-ipv6".into());
+        }
         argv.extend(ranges.map(|range| format!("--service-cluster-ip-range={range}").into()));
 
         self.start(NodeComponent::KubeRouter, argv)
