@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tombolo_clusterset::balance::local::{self, LocalRequest};
 use tombolo_clusterset::balance::select::{self, Candidate, Plan, Rank, SHARE_ALL, Signals, Tier};
-use tombolo_clusterset::model::endpoint::Readiness;
+use tombolo_clusterset::model::endpoint::{Protocol, Readiness};
 use tombolo_clusterset::model::export::SessionAffinity;
 use tombolo_clusterset::model::places::Target;
 use tombolo_clusterset::model::policy::{MTLS_ANNOTATION, MTLS_REQUIRED};
@@ -36,7 +36,9 @@ pub struct Backends {
     pub cluster: ClusterId,
     /// The endpoints in tiers.
     pub plan: Plan,
-    /// Whether all endpoints of this cluster require mTLS. Pods with a sidecar always do. None: this cluster
+    /// The protocol of the port.
+    pub protocol: Protocol,
+    /// Whether all endpoints of this cluster require mTLS. Pods with a sidecar do for TCP. None: this cluster
     /// does not export the service, so its endpoints must not be called.
     pub mtls: Option<bool>,
     /// Whether the merged service says that all its endpoints have a sidecar. That decides nothing about the
@@ -66,7 +68,8 @@ impl Backends {
         }
 
         let address = SocketAddr::new(candidate.endpoint.address, candidate.port);
-        let needs_mtls = candidate.endpoint.needs_mtls(candidate.port) && !self.plain.contains(&address);
+        let needs_mtls = is_behind_sidecar(&candidate.endpoint, self.protocol, candidate.port)
+            && !self.plain.contains(&address);
         let peer = if self.mtls? || needs_mtls {
             self.peer.clone()
         } else {
@@ -74,6 +77,11 @@ impl Backends {
         };
         Some(Attempt::Endpoint { address, peer })
     }
+}
+
+/// Whether the sidecar of `endpoint` takes the calls to its `port`. UDP bypasses a sidecar.
+fn is_behind_sidecar(endpoint: &Endpoint, protocol: Protocol, port: u16) -> bool {
+    protocol == Protocol::Tcp && endpoint.needs_mtls(port)
 }
 
 /// The way to an endpoint of `service` in this cluster.
@@ -122,6 +130,7 @@ pub(crate) fn unlisted(
             tiers: tiers.into_iter().flatten().collect(),
             left_out: Vec::new(),
         },
+        protocol: Protocol::Tcp,
         mtls: Some(true),
         has_sidecars: false,
         plain: BTreeSet::new(),
@@ -145,6 +154,7 @@ pub fn of_import(
     Backends {
         cluster: snapshot.cluster.clone(),
         plan: select::plan_in(snapshot, scope, import, port, None, from, signals),
+        protocol: port.protocol,
         mtls: mtls(snapshot, scope, &import.key),
         has_sidecars: import
             .spec
@@ -168,7 +178,7 @@ fn platform(snapshot: &Snapshot, scope: Scope, service: &Import, port: &ServiceP
 
     let here = service.clusters.get(&snapshot.cluster);
     let mut endpoints = here.into_iter().flat_map(|here| here.endpoints(port, None));
-    let mtls = endpoints.any(|(endpoint, number)| endpoint.needs_mtls(number));
+    let mtls = endpoints.any(|(endpoint, number)| is_behind_sidecar(endpoint, port.protocol, number));
     Some(own(SocketAddr::new(*ip, port.port), &service.key, mtls))
 }
 
@@ -197,6 +207,7 @@ pub fn of_export(
     Backends {
         cluster: snapshot.cluster.clone(),
         plan: local::plan(snapshot, export, request, ejected).unwrap_or_default(),
+        protocol: port.protocol,
         mtls: endpoints_use_mtls(snapshot, &export.key),
         has_sidecars: false,
         plain: BTreeSet::new(),
@@ -244,7 +255,8 @@ pub(crate) fn of_endpoint(
         let endpoint = Some(address);
         return Some(Attempt::Cluster { cluster, endpoint });
     }
-    let mtls = mtls(snapshot, port.scope, &port.service)? || endpoint.needs_mtls(number);
+    let mtls =
+        mtls(snapshot, port.scope, &port.service)? || is_behind_sidecar(endpoint, port.protocol, number);
     Some(own(SocketAddr::new(address, number), &port.service, mtls))
 }
 

@@ -3,7 +3,6 @@ use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::model::policy::MTLS_ANNOTATION;
 use tombolo_clusterset::model::snapshot::Scope;
 use tombolo_clusterset::{Link, LinkState};
@@ -203,6 +202,11 @@ fn pods_with_a_sidecar_are_called_with_mtls_unless_a_policy_disables_it() {
     let label = (SIDECAR_LABEL.to_owned(), "0.8.0".to_owned());
     pod.endpoint.labels = BTreeMap::from([label]).into();
     assert!(uses_mtls(&backends, &pod));
+    let of_udp = Backends {
+        protocol: Protocol::Udp,
+        ..backends.clone()
+    };
+    assert!(!uses_mtls(&of_udp, &pod));
     let avoiding = Backends {
         plain: BTreeSet::from([SocketAddr::new(pod.endpoint.address, pod.port)]),
         ..backends

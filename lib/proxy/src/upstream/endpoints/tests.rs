@@ -5,6 +5,7 @@ use rand::rngs::StdRng;
 use tombolo_clusterset::balance::choice::Purpose;
 use tombolo_clusterset::balance::select::{Plan, SHARE_ALL};
 use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
+use tombolo_clusterset::model::endpoint::Protocol;
 use tombolo_clusterset::{Endpoint as Address, Readiness};
 use tombolo_test_support::fixtures::cluster;
 
@@ -51,6 +52,7 @@ fn backends() -> Backends {
             tiers,
             left_out: Vec::new(),
         },
+        protocol: Protocol::Tcp,
         mtls: Some(false),
         has_sidecars: false,
         plain: Default::default(),
