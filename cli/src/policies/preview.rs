@@ -45,8 +45,13 @@ pub(crate) fn outcome(
             })
         };
         let rules = policies.access(workload);
-        if let (MtlsMode::EndToEnd | MtlsMode::Strict, Some(object)) = policies.mtls(workload)
-            && has_sidecar
+        let (mode, object) = policies.mtls(workload);
+        let from = Source {
+            needs_mtls: has_sidecar && matches!(mode, MtlsMode::EndToEnd | MtlsMode::Strict),
+            ..from
+        };
+        if let Some(object) = object
+            && from.needs_mtls
             && matches!(caller.peer, Peer::Nobody | Peer::Address(..))
             && !rules.invite_by_address(&caller.peer)
         {

@@ -318,9 +318,14 @@ impl WorkloadPolicy {
                 debug_assert_eq!(rule.holds(facts), Holds::No, "{rule:?}");
                 return None;
             }
-            let needs_name =
-                self.policy.action == Action::Allow && matches!(facts.caller.peer, Peer::Foreign(_));
-            if needs_name && !rule.invites_foreign_ids(facts.call.to.port()) {
+            let is_invited = || match &facts.caller.peer {
+                Peer::Foreign(_) => rule.invites_foreign_ids(facts.call.to.port()),
+                Peer::Address(cluster, pod) if facts.call.from.needs_mtls => {
+                    rule.invites_by_address(cluster, pod)
+                }
+                _ => true,
+            };
+            if self.policy.action == Action::Allow && !is_invited() {
                 return None;
             }
             let holds = rule.holds(facts).min(self.covers);

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tombolo_traffic::access::Denial;
+use tombolo_traffic::access::{Denial, Source};
 
 use super::Application;
 use super::caller::Caller;
@@ -56,7 +56,10 @@ impl<'a> Admitter<'a> {
                 peer: &caller.peer,
                 token: None,
                 client,
-                source: caller.source(&outbound.upstream.process, client),
+                source: Source {
+                    needs_mtls: policy.is_some_and(|policy| policy.is_strict),
+                    ..caller.source(&outbound.upstream.process, client)
+                },
                 to: application.listen,
                 service: policy.and_then(|policy| policy.service.as_ref()),
                 asks_authorizers: true,

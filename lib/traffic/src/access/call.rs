@@ -106,6 +106,8 @@ pub struct Source {
     pub is_of_other_network: bool,
     /// Whether it calls into Kubernetes from a member outside Kubernetes. Such a member chooses the names of its accounts freely.
     pub is_machine: bool,
+    /// Whether it calls a workload that accepts only mTLS. If it is known only by its address, only a rule for that proof allows it.
+    pub needs_mtls: bool,
 }
 
 /// The client's end of a direct connection.

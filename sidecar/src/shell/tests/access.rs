@@ -283,19 +283,20 @@ async fn strict_refuses_a_client_without_mtls_behind_a_gateway_unless_a_rule_nam
     with_rules(
         &mut site,
         "Allow",
-        json!([{ "from": from }, { "paths": ["/open"] }]),
+        json!([{ "from": from, "methods": ["GET"] }, { "paths": ["/open"] }]),
     )
     .await;
     let gateway = world.identity("home", "role/gateway");
-    for (caller, expected) in [
-        ("ns/shop/sa/web", "HTTP/1.1 200"),
-        ("role/gateway jobs/report", "HTTP/1.1 200"),
-        ("role/gateway shop/unproven", "HTTP/1.1 403"),
-        ("role/gateway", "HTTP/1.1 403"),
+    for (caller, method, expected) in [
+        ("ns/shop/sa/web", "DELETE", "HTTP/1.1 200"),
+        ("role/gateway jobs/report", "GET", "HTTP/1.1 200"),
+        ("role/gateway jobs/report", "DELETE", "HTTP/1.1 403"),
+        ("role/gateway shop/unproven", "GET", "HTTP/1.1 403"),
+        ("role/gateway", "GET", "HTTP/1.1 403"),
     ] {
         let mut stream = for_other(&site, &gateway, caller).await.unwrap();
-        let answer = request(&mut stream, "GET /open HTTP/1.1").await;
-        assert!(answer.starts_with(expected), "{caller}: {answer}");
+        let answer = request(&mut stream, &format!("{method} /open HTTP/1.1")).await;
+        assert!(answer.starts_with(expected), "{caller} {method}: {answer}");
     }
 }
 
