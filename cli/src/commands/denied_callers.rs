@@ -21,6 +21,9 @@ use crate::operator::networks;
 use crate::operator::view::View;
 use crate::policies::network::Member;
 
+/// The end of a sentence about a caller, and what to do.
+type Cause = (String, &'static str);
+
 /// The members of the contexts in `args`.
 pub(super) async fn members(target: &GlobalOptions, args: &Clusters) -> Result<Vec<Member>> {
     networks::members(&View::gather_in(target, args).await?, args).await

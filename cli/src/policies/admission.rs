@@ -137,13 +137,19 @@ impl AccessQuery<'_> {
             });
         let samples = described
             .as_ref()
-            .map(|pod| self.samples(importer, pod))
+            .map(|pod| self.samples(importer, pod, &importer.endpoints(&service, port)))
             .unwrap_or_default();
 
         if !self.passes_gateway(Some(&exporter.snapshot)) {
-            let mut samples = samples.into_iter().filter(|_| cluster == *self.from);
-            let denial = samples.find_map(|sample| exporter.direct_denial_of(sample, &service, port))?;
-            let doubt = format!("the network plugin of {cluster} may drop the call: {denial}");
+            let denial = samples.into_iter().find_map(|sample| {
+                if importer.id() == exporter.id() {
+                    return exporter
+                        .direct_denial_of(sample, &service, port)
+                        .filter(|_| cluster == *self.from);
+                }
+                exporter.flat_denial(importer, sample, &service, port)
+            })?;
+            let doubt = format!("a network plugin may drop the call to {cluster}: {denial}");
             return Some(Obstacle::Doubt(doubt));
         }
 
@@ -181,14 +187,22 @@ impl AccessQuery<'_> {
     }
 
     /// The running pods of the `described` account. If the user has given labels or none runs, the result is the described pod.
-    fn samples<'p>(&self, importer: &'p Member, described: &'p Pod) -> Vec<Sample<'p>> {
+    fn samples<'p>(
+        &self,
+        importer: &'p Member,
+        described: &'p Pod,
+        servers: &[SocketAddr],
+    ) -> Vec<Sample<'p>> {
         let running = importer.samples_of(&described.account);
         if self.caller.labels.is_empty() && !running.is_empty() {
             return running;
         }
 
+        // At the address of a server, the pod would call itself, which no policy denies.
+        let mut addresses = running.iter().map(|running| running.address);
+        let address = addresses.find(|address| servers.iter().all(|server| server.ip() != *address));
         vec![Sample {
-            address: running.first().map_or(NOWHERE, |running| running.address),
+            address: address.unwrap_or(NOWHERE),
             pod: described,
         }]
     }
@@ -355,6 +369,7 @@ impl AccessQuery<'_> {
         let call = Call {
             from: Source {
                 is_machine: snapshot.is_some_and(|snapshot| snapshot.is_machine_for_kubernetes(self.from)),
+                needs_mtls: has_sidecar && policies.mtls(workload).0 == MtlsMode::Strict,
                 ..Source::default()
             },
             to: (Ipv4Addr::UNSPECIFIED, workload.port).into(),

@@ -165,11 +165,33 @@ impl Member {
         service: &ServiceKey,
         port: &ServicePort,
     ) -> Option<Denial> {
-        let mut network = Network::clone(&self.network);
-        network.pods.insert(sample.address, sample.pod.clone().into());
-
+        let network = self.network_with(sample);
         let endpoints = self.endpoints(service, port).into_iter();
         of_all(endpoints.map(|to| network.judge_directly(sample.address, port.protocol, to)))
+    }
+
+    /// Why the network plugins connect `sample` of `importer` to no endpoint of this cluster. Both are on one flat network, so each
+    /// plugin knows only the address of the other pod.
+    pub(crate) fn flat_denial(
+        &self,
+        importer: &Self,
+        sample: Sample<'_>,
+        service: &ServiceKey,
+        port: &ServicePort,
+    ) -> Option<Denial> {
+        let sender = importer.network_with(sample);
+        let judge = |to| {
+            sender.judge_directly(sample.address, port.protocol, to)?;
+            self.network.judge_directly(sample.address, port.protocol, to)
+        };
+
+        of_all(self.endpoints(service, port).into_iter().map(judge))
+    }
+
+    fn network_with(&self, sample: Sample<'_>) -> Network {
+        let mut network = Network::clone(&self.network);
+        network.pods.insert(sample.address, sample.pod.clone().into());
+        network
     }
 
     /// The address of the gateway.

@@ -6,7 +6,7 @@ mod policies;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -196,9 +196,11 @@ impl NetworkIndex {
         let all = || of_kubernetes.values().chain(of_cilium.values());
 
         let mut nodes: BTreeSet<IpAddr> = all().flat_map(|node| &node.addresses).copied().collect();
+        let mut bridges = BTreeMap::new();
         // Cilium gives pods any address of a range.
         if of_cilium.is_empty() {
             nodes.extend(all().flat_map(|node| &node.bridges));
+            bridges.extend(all().flat_map(|node| node.behind_bridges()));
         }
         let ranges = Vec::from_iter(all().flat_map(|node| &node.pod_ranges).copied());
 
@@ -207,6 +209,7 @@ impl NetworkIndex {
             gateway_addresses: self.gateway.addresses.clone(),
             nodes,
             internal_ips: all().flat_map(|node| &node.internal_ips).copied().collect(),
+            bridges,
             pod_ranges: IpNet::aggregate(&ranges),
             client_ranges: self.gateway.client_ranges.clone(),
             public_services: self.public_services.current.as_ref()?.keys().cloned().collect(),

@@ -1,6 +1,6 @@
 //! Gateways apply NetworkPolicies to the original caller, and refuse hosts outside their cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -173,6 +173,7 @@ fn network(world: &World, ledgers: [IpAddr; 2]) -> Network {
         gateway_addresses: Vec::new(),
         nodes: BTreeSet::from([address(NODE)]),
         internal_ips: BTreeSet::from([address(NODE)]),
+        bridges: BTreeMap::new(),
         pod_ranges: Vec::new(),
         client_ranges: Vec::new(),
         public_services: BTreeSet::new(),

@@ -579,6 +579,7 @@ fn new_route(client: &Client, caller: &FlowCaller, callee: Callee, attempts: Vec
         source: caller.source.clone(),
         pod: caller.pod.clone(),
         caller: caller.original.clone(),
+        is_denied_at_home: caller.is_denied_at_home,
         version: matches!(client, Client::Tunnel(flow) if flow.header().is_http1).then_some(Version::Http1),
         payload: match client {
             Client::Tunnel(flow) => flow.header().payload,

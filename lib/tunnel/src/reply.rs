@@ -28,11 +28,13 @@ pub enum Refusal {
     Full,
     /// A NetworkPolicy denies the caller.
     NetworkPolicy,
+    /// The flow of a sidecar has failed, and NetworkPolicies deny its pod in its own cluster too.
+    DeniedAtHome,
 }
 
 impl Refusal {
     /// All reasons.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::NotExported,
         Self::NotGranted,
         Self::NoEndpoint,
@@ -42,6 +44,7 @@ impl Refusal {
         Self::Forged,
         Self::Full,
         Self::NetworkPolicy,
+        Self::DeniedAtHome,
     ];
 
     /// The name in metrics and logs.
@@ -57,6 +60,7 @@ impl Refusal {
             Self::Forged => "forged",
             Self::Full => "full",
             Self::NetworkPolicy => "network_policy",
+            Self::DeniedAtHome => "denied_at_home",
         }
     }
 
@@ -67,9 +71,15 @@ impl Refusal {
         match self {
             Self::NoEndpoint | Self::BackendRefused | Self::Draining | Self::Overloaded | Self::Full => true,
             // An old snapshot on either side can cause these too.
-            Self::NotExported | Self::NotGranted | Self::NetworkPolicy => true,
+            Self::NotExported | Self::NotGranted | Self::NetworkPolicy | Self::DeniedAtHome => true,
             Self::Forged => false,
         }
+    }
+
+    /// Whether a NetworkPolicy denies the caller.
+    #[must_use]
+    pub fn is_of_network_policy(self) -> bool {
+        matches!(self, Self::NetworkPolicy | Self::DeniedAtHome)
     }
 
     fn to_wire(self) -> v1::Refusal {
@@ -83,6 +93,7 @@ impl Refusal {
             Self::Forged => v1::Refusal::Forged,
             Self::Full => v1::Refusal::Full,
             Self::NetworkPolicy => v1::Refusal::NetworkPolicy,
+            Self::DeniedAtHome => v1::Refusal::DeniedAtHome,
         }
     }
 

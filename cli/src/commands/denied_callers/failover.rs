@@ -8,11 +8,15 @@ use tombolo_clusterset::model::platform::Platform;
 use tombolo_clusterset::network::{Denial, Direction, Peer, PolicyName};
 use tombolo_clusterset::{ClusterId, ServiceKey, ServicePort, shortened_list};
 
+use super::Cause;
 use crate::finding::Finding;
 use crate::policies::network::{Member, Sample, find};
 
 /// Most callers that a finding names.
 pub(super) const NAMED_MAX: usize = 5;
+
+const ALLOW_CALLERS: &str = "allow these callers there too, or ignore this if they do not call the service";
+const USE_GATEWAYS: &str = "give these callers a sidecar, or give the clusters different networks";
 
 /// A warning for each service and policy.
 pub(in crate::commands) fn findings(members: &[Member]) -> Vec<Finding> {
@@ -89,7 +93,7 @@ fn denied(
     service: &ServiceKey,
     ports: &[ServicePort],
 ) -> Vec<Finding> {
-    let mut callers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut callers: BTreeMap<Cause, BTreeSet<String>> = BTreeMap::new();
 
     for port in ports {
         let own_pods = importer.endpoints(service, port);
@@ -111,7 +115,7 @@ fn denied(
         }
     }
 
-    let finding = |(cause, names): (String, BTreeSet<String>)| {
+    let finding = |((cause, advice), names): (Cause, BTreeSet<String>)| {
         Finding::warning(
             format!("{service} in {}", exporter.id()),
             format!(
@@ -119,26 +123,27 @@ fn denied(
                 importer.id(),
                 shortened_list(&Vec::from_iter(names), NAMED_MAX)
             ),
-            "allow these callers there too, or ignore this if they do not call the service",
+            advice,
         )
     };
     callers.into_iter().map(finding).collect()
 }
 
-/// Why the calls of `sample` do not reach `exporter` through the gateways.
+/// Why the calls of `sample` do not reach `exporter`.
 fn cause(
     importer: &Member,
     sample: Sample<'_>,
     exporter: &Member,
     service: &ServiceKey,
     port: &ServicePort,
-) -> Option<String> {
-    // On a flat network, the plugins decide by addresses.
-    if exporter.snapshot.shares_network(importer.id()) {
-        return None;
+) -> Option<Cause> {
+    let has_sidecar = sample.pod.labels.get(SIDECAR_LABEL).is_some();
+    if !has_sidecar && exporter.snapshot.shares_network(importer.id()) {
+        let denial = exporter.flat_denial(importer, sample, service, port)?;
+        let cause = format!("{denial}, because no gateway names the pods of a flat network");
+        return Some((cause, USE_GATEWAYS));
     }
 
-    let has_sidecar = sample.pod.labels.get(SIDECAR_LABEL).is_some();
     let entry = importer.entry(has_sidecar, service, port);
     let gateway = SocketAddr::new(importer.gateway()?, entry.port);
     if let Err(Denial { policy, .. }) =
@@ -146,18 +151,16 @@ fn cause(
             .network
             .judge_directly(sample.address, entry.protocol, gateway)
     {
-        return Some(format!(
+        let cause = format!(
             "NetworkPolicy {policy} in {} keeps them from the gateway",
             importer.id()
-        ));
+        );
+        return Some((cause, ALLOW_CALLERS));
     }
 
     let caller = importer.caller(sample, has_sidecar, service, port);
-    Some(
-        exporter
-            .denial(importer.id(), &caller, service, port)?
-            .to_string(),
-    )
+    let denial = exporter.denial(importer.id(), &caller, service, port)?;
+    Some((denial.to_string(), ALLOW_CALLERS))
 }
 
 fn closed_to_gateway(exporter: &Member, service: &ServiceKey, port: &ServicePort) -> Option<Finding> {

@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use super::upgrade::{self, Traffic};
 use super::*;
 
 const GATEWAY: [u8; 4] = [10, 9, 0, 2];
+const FRONTEND: [u8; 4] = [10, 9, 0, 3];
 
 fn service() -> ServiceKey {
     fixtures::key("shop/checkout")
@@ -78,7 +79,7 @@ fn network(snapshot: &Snapshot, policies: &[(&str, Value)]) -> Network {
         .flat_map(|slice| &slice.endpoints);
     let others = [
         (GATEWAY, "tombolo-system/tombolo"),
-        ([10, 9, 0, 3], "shop/frontend"),
+        (FRONTEND, "shop/frontend"),
         ([10, 9, 0, 4], "shop/stranger"),
     ];
     let pods = endpoints.map(|endpoint| (endpoint.address, pod("shop/checkout")));
@@ -96,6 +97,7 @@ fn network(snapshot: &Snapshot, policies: &[(&str, Value)]) -> Network {
         gateway_addresses: vec![GATEWAY.into()],
         nodes: BTreeSet::from([IpAddr::from([192, 168, 0, 1])]),
         internal_ips: BTreeSet::from([IpAddr::from([192, 168, 0, 1])]),
+        bridges: BTreeMap::new(),
         pod_ranges: Vec::new(),
         client_ranges: Vec::new(),
         public_services: BTreeSet::new(),
@@ -218,6 +220,27 @@ fn a_policy_that_keeps_a_gateway_out_is_named() {
     assert!(
         found[1].ends_with("shop/frontend: NetworkPolicy shop/out in east keeps them from the gateway"),
         "{found:?}"
+    );
+}
+
+#[test]
+fn a_flat_network_denies_a_caller_without_a_sidecar_although_the_policies_are_equal() {
+    let mut members = ["east", "west"].map(|id| member(id, &only("frontend")));
+    for member in &mut members {
+        change(member, |snapshot| {
+            for view in snapshot.clusters.values_mut() {
+                view.network = "flat".parse().unwrap();
+            }
+        });
+    }
+    // The clusters of one network have different addresses.
+    members[1].network.pods.remove(&IpAddr::from(FRONTEND));
+
+    assert_eq!(
+        messages(in_failover(&members)),
+        [
+            "a failover from east would deny shop/frontend: NetworkPolicy shop/callers does not admit the caller, because no gateway names the pods of a flat network"
+        ]
     );
 }
 

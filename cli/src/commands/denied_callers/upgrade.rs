@@ -12,6 +12,7 @@ use tombolo_traffic::access::Source;
 use tombolo_traffic::mtls::Workload;
 use tombolo_traffic_api::Policies;
 
+use super::Cause;
 use super::failover::NAMED_MAX;
 use crate::finding::Finding;
 use crate::policies::network::{Member, Sample, find};
@@ -65,9 +66,6 @@ pub(super) fn findings(members: &[Member], member: &Member, traffic: &Traffic) -
     };
     refusals.into_iter().map(finding).collect()
 }
-
-/// The end of a sentence about a caller, and what to do.
-type Cause = (String, &'static str);
 
 /// A counted call whose meaning an upgrade of one side can change.
 struct ServedCall<'a> {

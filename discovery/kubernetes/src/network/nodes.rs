@@ -74,6 +74,14 @@ impl NodeAddresses {
         }
     }
 
+    /// The address of each bridge, with the node's `InternalIP` of the same IP family. A bridge has the second address of its range.
+    pub(super) fn behind_bridges(&self) -> impl Iterator<Item = (IpAddr, IpAddr)> {
+        self.bridges.iter().skip(1).step_by(2).filter_map(|bridge| {
+            let mut own = self.internal_ips.iter();
+            Some((*bridge, *own.find(|own| own.is_ipv4() == bridge.is_ipv4())?))
+        })
+    }
+
     pub(super) fn of_cilium(node: &DynamicObject) -> Self {
         let spec = &node.data["spec"];
         let pools = items(&spec["ipam"]["pools"]["allocated"]).flat_map(|pool| items(&pool["cidrs"]));

@@ -68,7 +68,10 @@ pub(super) fn addressed(object: &ApiPod) -> Result<Option<AddressedPod>, String>
     addresses.dedup();
 
     Ok(Some(AddressedPod {
-        pod: Arc::new(pod(object)?),
+        pod: Arc::new(Pod {
+            dual_stack: addresses.as_slice().try_into().ok(),
+            ..pod(object)?
+        }),
         addresses,
         is_terminating: object.metadata.deletion_timestamp.is_some(),
     }))

@@ -33,8 +33,13 @@ fn pod_at(namespace: &str, app: &str, address: &str) -> Value {
     json!({
         "metadata": {"namespace": namespace, "name": app, "labels": {"app": app}},
         "spec": {"containers": [{"name": "app", "ports": [{"name": "http", "containerPort": 8080}]}]},
-        "status": {"podIP": address},
+        "status": {"podIPs": [{"ip": address}, {"ip": ipv6_of(address)}]},
     })
+}
+
+/// The second address of the pod at `address`.
+fn ipv6_of(address: &str) -> String {
+    address.replace("10.1.0.", "fd00::")
 }
 
 fn index_of(nodes: Vec<Value>, cilium_nodes: Vec<Value>) -> NetworkIndex {
@@ -67,7 +72,11 @@ fn index_of(nodes: Vec<Value>, cilium_nodes: Vec<Value>) -> NetworkIndex {
 
 /// A cluster whose namespace `shop` has `policies`, each with its name and the YAML of its spec.
 fn network(policies: &[(&str, &str)]) -> Network {
-    let node = json!({"metadata": {"name": "a"}, "status": {"addresses": [{"type": "InternalIP", "address": NODE}]}});
+    let node = json!({
+        "metadata": {"name": "a"},
+        "spec": {"podCIDR": "10.1.0.0/24"},
+        "status": {"addresses": [{"type": "InternalIP", "address": NODE}]},
+    });
     let mut index = index_of(vec![node], Vec::new());
     let policies = policies.iter().map(|(name, spec)| {
         let callers = if name.ends_with("-any") { "any" } else { "" };
@@ -140,6 +149,14 @@ fn ingress_rules_apply_to_the_original_caller() {
         ("{ports: [{port: 8000, endPort: 8080}]}", [true; 4]),
         (
             "{ports: [{port: 80}, {port: 8080, protocol: UDP}, {port: grpc}]}",
+            [false; 4],
+        ),
+        (
+            "{from: [{ipBlock: {cidr: 10.1.0.0/29}}, {ipBlock: {cidr: 10.1.0.8/29}}]}",
+            [true, true, true, false],
+        ),
+        (
+            "{from: [{ipBlock: {cidr: 10.0.0.0/8, except: [10.1.0.0/16]}}, {ipBlock: {cidr: 10.1.0.2/32}}]}",
             [false; 4],
         ),
         // The frontend of another cluster has this address only by chance.
@@ -235,6 +252,47 @@ fn a_block_for_the_nodes_matches_the_nodes_of_another_cluster_and_no_outside_hos
         denial_of(&network, &caller, false).is_none()
     });
     assert_eq!(served, [true, false, false]);
+
+    let bridge = "10.1.0.1";
+    for is_local in [true, false] {
+        assert_eq!(denial(&network, bridge, is_local), None);
+    }
+}
+
+#[test]
+fn blocks_match_in_the_ip_family_of_the_caller_at_both_addresses_of_a_pod() {
+    let ingress = |blocks: &str| format!("ingress: [{{from: [{blocks}]}}]");
+    let egress = |blocks: &str| format!("{{policyTypes: [Egress], egress: [{{to: [{blocks}]}}]}}");
+    let except = |address: &str| {
+        format!("{{ipBlock: {{cidr: 0.0.0.0/0, except: [{address}/32]}}}}, {{ipBlock: {{cidr: '::/0'}}}}")
+    };
+    let only_ipv4 = "{ipBlock: {cidr: 10.0.0.0/8}}";
+
+    for (tombolo, policy, over_ipv4, over_ipv6) in [
+        (FROM_TOMBOLO, ingress(only_ipv4), true, false),
+        (FROM_TOMBOLO, ingress(&except(FRONTEND)), false, true),
+        (TO_TOMBOLO, egress(only_ipv4), true, false),
+        (TO_TOMBOLO, egress(&except(LEDGER)), false, true),
+    ] {
+        let network = network(&[("a", &policy), ("clusterset", tombolo)]);
+        let namespace = "shop".parse().unwrap();
+
+        for (from, expected) in [(FRONTEND.to_owned(), over_ipv4), (ipv6_of(FRONTEND), over_ipv6)] {
+            let address = from.parse().unwrap();
+            let caller = network.caller(address, &network.pods[&address], ENTRY, &namespace);
+            let served = [LEDGER.to_owned(), ipv6_of(LEDGER)].map(|to| {
+                let verdict = network.judge(Call {
+                    caller: &caller,
+                    shares_network: false,
+                    namespace: &namespace,
+                    protocol: Protocol::Tcp,
+                    to: SocketAddr::new(to.parse().unwrap(), 8080),
+                });
+                verdict.is_ok()
+            });
+            assert_eq!(served, [expected; 2], "{policy} from {from}");
+        }
+    }
 }
 
 #[test]
@@ -301,6 +359,15 @@ fn a_denial_names_the_policy_that_lists_the_callers() {
         ("deny", "{}"),
         ("ledger", FROM_FRONTEND),
     ]);
+    assert_eq!(denial(&network, STRANGER, false).as_deref(), Some("ledger"));
+}
+
+#[test]
+fn a_denial_names_the_policy_of_the_pod_although_that_admits_the_gateway_too() {
+    let by_block =
+        "{podSelector: {matchLabels: {app: ledger}}, ingress: [{from: [{ipBlock: {cidr: 10.1.0.0/29}}]}]}";
+    let network = network(&[("clusterset", FROM_TOMBOLO), ("ledger", by_block)]);
+
     assert_eq!(denial(&network, STRANGER, false).as_deref(), Some("ledger"));
 }
 

@@ -34,6 +34,8 @@ pub struct Pod {
     pub labels: Labels,
     /// The ports of its containers that have a name.
     pub ports: Vec<NamedPort>,
+    /// Its addresses, if it has one of each IP family.
+    pub dual_stack: Option<[IpAddr; 2]>,
     /// When its node has accepted it, seconds since the Unix epoch. None before that.
     pub started_unix: Option<u64>,
     /// Whether an older pod of another account has the same address. The address then proves no account.
@@ -48,6 +50,7 @@ impl Pod {
             account: Arc::new(account),
             labels: Labels::default(),
             ports: Vec::new(),
+            dual_stack: None,
             started_unix: None,
             is_disputed: false,
         }
@@ -57,6 +60,13 @@ impl Pod {
     #[must_use]
     pub fn namespace(&self) -> &Namespace {
         self.account.namespace()
+    }
+
+    /// Its address in the IP family of `other`. None unless it has both families.
+    #[must_use]
+    pub fn address_like(&self, other: IpAddr) -> Option<IpAddr> {
+        let mut addresses = self.dual_stack?.into_iter();
+        addresses.find(|address| address.is_ipv4() == other.is_ipv4())
     }
 }
 

@@ -1,11 +1,11 @@
 //! Which addresses belong to this cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::{Block, Network, Origin};
 use crate::ServiceKey;
@@ -26,6 +26,8 @@ pub struct Site {
     pub nodes: BTreeSet<IpAddr>,
     /// Those among them that are the `InternalIP` of a node.
     pub internal_ips: BTreeSet<IpAddr>,
+    /// The `InternalIP` behind each bridge. A node calls its own pods from its bridge, and those of other nodes from that address.
+    pub bridges: BTreeMap<IpAddr, IpAddr>,
     /// The ranges from which nodes give addresses to pods, sorted and without overlaps. Plugins that use the addresses of a VPC have none.
     pub pod_ranges: Vec<IpNet>,
     /// Further clients that the operator admits.
@@ -131,48 +133,51 @@ impl Network {
         !self.pods.is_empty()
     }
 
-    /// Whether `block` [covers] the pods of this cluster in the IP family of `like`.
-    pub(super) fn covers_pods(&self, block: &Block, like: IpAddr) -> bool {
-        covers(block, like, |span| {
-            self.pods.range(span).map(|(address, _)| *address)
+    /// Whether `blocks` [cover](covers) the pods of this cluster in the IP family of `like`.
+    pub(super) fn covers_pods(&self, blocks: &[&Block], like: IpAddr) -> bool {
+        covers(blocks, like, |span| {
+            self.pods.range(span).next().map(|(address, _)| *address)
         })
     }
 
     /// The same for nodes.
-    pub(super) fn covers_nodes(&self, block: &Block, like: IpAddr) -> bool {
+    pub(super) fn covers_nodes(&self, blocks: &[&Block], like: IpAddr) -> bool {
         let site = self.site.as_ref();
-        site.is_some_and(|site| covers(block, like, |span| site.internal_ips.range(span).copied()))
+        site.is_some_and(|site| covers(blocks, like, |span| site.internal_ips.range(span).next().copied()))
     }
 }
 
-/// Whether the range of `block` has a whole set of addresses in the IP family of `like`, and its exceptions leave one of them.
-///
-/// An exception for a few addresses must not change the result. Otherwise, it would depend on the address of the newest pod.
-/// `members` lists the set between two bounds, in order.
-fn covers<I: DoubleEndedIterator<Item = IpAddr>>(
-    block: &Block,
-    like: IpAddr,
-    members: impl Fn((Bound<IpAddr>, Bound<IpAddr>)) -> I,
-) -> bool {
-    let (lowest, highest) = match like {
-        IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::BROADCAST.into()),
-        IpAddr::V6(_) => (
-            Ipv6Addr::UNSPECIFIED.into(),
-            Ipv6Addr::from_bits(u128::MAX).into(),
-        ),
-    };
-    let all = || members((Included(lowest), Included(highest)));
-    let is_in_range = |end: Option<IpAddr>| end.is_some_and(|end| block.range.contains(&end));
-    if !is_in_range(all().next()) || !is_in_range(all().next_back()) {
-        return false;
-    }
+/// The addresses between two bounds.
+type Span = (Bound<IpAddr>, Bound<IpAddr>);
 
-    let mut next = all().next();
+/// Whether the ranges of `blocks` together have a whole set of addresses, in the IP family of `like`. `first_in` finds the lowest
+/// member of the set in a span.
+///
+/// A block counts if its exceptions leave any member. Otherwise, an exception for a few addresses would change the result whenever a
+/// new pod gets one of them.
+fn covers(blocks: &[&Block], like: IpAddr, first_in: impl Fn(Span) -> Option<IpAddr>) -> bool {
+    let family = match like {
+        IpAddr::V4(_) => IpNet::V4(Ipv4Net::default()),
+        IpAddr::V6(_) => IpNet::V6(Ipv6Net::default()),
+    };
+    let counting = blocks.iter().filter(|block| {
+        family.contains(&block.range) && has_member_outside(block.range, &block.except, &first_in)
+    });
+
+    let ranges: Vec<IpNet> = counting.map(|block| block.range).collect();
+    !ranges.is_empty() && !has_member_outside(family, &ranges, &first_in)
+}
+
+/// Whether `range` has a member that none of `holes` has.
+fn has_member_outside(range: IpNet, holes: &[IpNet], first_in: impl Fn(Span) -> Option<IpAddr>) -> bool {
+    let end = range.broadcast();
+    let mut next = first_in((Included(range.network()), Included(end)));
+
     while let Some(member) = next {
-        let Some(exception) = block.except.iter().find(|range| range.contains(&member)) else {
+        let Some(hole) = holes.iter().find(|hole| hole.contains(&member)) else {
             return true;
         };
-        next = members((Excluded(exception.broadcast()), Included(highest))).next();
+        next = first_in((Excluded(hole.broadcast().min(end)), Included(end)));
     }
     false
 }

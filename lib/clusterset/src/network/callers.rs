@@ -45,7 +45,7 @@ impl Caller {
 /// What has the address of a caller. Clusters have different ranges for the same purpose, so an `ipBlock` matches by this kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Origin {
-    /// A pod, or a node's device in the network of the pods.
+    /// A pod, or a node's tunnel device in the network of the pods.
     Pod,
     /// A node.
     Node,
@@ -100,6 +100,8 @@ impl Network {
     /// Describes a client at `address` whose pod is not known. `proven` is the namespace in the certificate of its sidecar.
     #[must_use]
     pub fn unknown_caller(&self, address: IpAddr, proven: Option<&Namespace>) -> Caller {
+        let behind_bridge = self.site.as_ref().and_then(|site| site.bridges.get(&address));
+        let address = behind_bridge.copied().unwrap_or(address);
         let origin = proven.map_or_else(|| self.origin_of(address), |_| Origin::Pod);
 
         Caller {
@@ -185,7 +187,7 @@ impl Network {
                     .then_some(resolved)
             }
             Peer::Block(block) => Some(Peer::Block(Block {
-                covers_pods: self.covers_pods(block, address),
+                covers_pods: self.covers_pods(&[block], address),
                 ..block.clone()
             })),
         };

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Block, Caller, Direction, Network, Origin, Party, PodPort, Policy, PolicyName, Rule};
+use super::{Block, Caller, Direction, Network, Origin, Party, Peer, PodPort, Policy, PolicyName, Rule};
 use crate::Namespace;
 use crate::model::endpoint::Protocol;
 use crate::model::pods::Pod;
@@ -57,13 +57,19 @@ impl Network {
     ///
     /// # Errors
     /// The policy that denies the call.
-    pub fn judge(&self, call: Call<'_>) -> Result<(), Denial> {
+    pub fn judge(&self, mut call: Call<'_>) -> Result<(), Denial> {
+        let pod = self.pods.get(&call.to.ip()).map(|pod| &**pod);
+
+        // The gateway may dial either address of a pod. A direct call would keep the IP family of its caller.
+        if let Some(address) = pod.and_then(|pod| pod.address_like(call.caller.address)) {
+            call.to.set_ip(address);
+        }
+
         // No policy keeps a pod from calling itself.
         if call.shares_network && call.caller.address == call.to.ip() {
             return Ok(());
         }
 
-        let pod = self.pods.get(&call.to.ip()).map(|pod| &**pod);
         let port = PodPort {
             protocol: call.protocol,
             number: call.to.port(),
@@ -72,27 +78,6 @@ impl Network {
 
         self.judge_egress(call, pod, port)?;
         pod.map_or(Ok(()), |pod| self.judge_ingress(call, pod, port))
-    }
-
-    /// Whether policies deny `caller` of this cluster at each of `endpoints`, and there is one. They serve a service in `namespace`.
-    pub fn denies_at_all(
-        &self,
-        caller: &Caller,
-        namespace: &Namespace,
-        protocol: Protocol,
-        endpoints: impl Iterator<Item = SocketAddr>,
-    ) -> bool {
-        let mut verdicts = endpoints.map(|to| {
-            self.judge(Call {
-                caller,
-                shares_network: true,
-                namespace,
-                protocol,
-                to,
-            })
-        });
-
-        verdicts.next().is_some_and(|first| first.is_err()) && verdicts.all(|verdict| verdict.is_err())
     }
 
     /// Decides about a call between two addresses of this cluster, as its network plugin does.
@@ -119,13 +104,12 @@ impl Network {
 
             let policies = Vec::from_iter(self.policies_of(pod, direction));
             let mut rules = policies.iter().flat_map(|(.., rules)| *rules);
-            if let Some((.., name)) = policies
+            if let Some((name, ..)) = policies
                 .iter()
-                .map(|(name, policy, rules)| rank(name, policy, rules))
-                .min()
+                .min_by_key(|(_, policy, rules)| rank(policy, rules))
                 && !rules.any(|rule| rule.allows(pod.namespace(), &party, port))
             {
-                let policy = name.clone();
+                let policy = PolicyName::clone(name);
                 return Err(Denial { direction, policy });
             }
         }
@@ -186,33 +170,43 @@ impl Network {
             return Ok(());
         };
 
-        let Call { caller, to, .. } = call;
-        // A pod or node of another network could have any address of its kind here. But an exception for its address still holds.
-        let is_in_block = |block: &Block| match caller.origin {
-            _ if call.shares_network => block.contains(caller.address),
-            Origin::Outside => block.contains(caller.address),
-            Origin::Pod => !block.excepts(caller.address) && self.covers_pods(block, to.ip()),
-            Origin::Node => !block.excepts(caller.address) && self.covers_nodes(block, to.ip()),
-        };
+        let caller = call.caller;
         let namespace = caller.namespace.as_ref();
-        let party = Party {
-            namespace: namespace
-                .map(|name| (name, self.labels_of(name).or(caller.namespace_labels.as_ref()))),
-            labels: caller.labels.as_ref(),
-            is_in_block: &is_in_block,
+        let allows = |rule: &Rule| {
+            let is_in_a_block = self.is_in_a_block_of(rule, call);
+            let party = Party {
+                namespace: namespace
+                    .map(|name| (name, self.labels_of(name).or(caller.namespace_labels.as_ref()))),
+                labels: caller.labels.as_ref(),
+                is_in_block: &|_| is_in_a_block,
+            };
+            rule.allows(pod.namespace(), &party, port)
         };
 
-        if restriction
-            .rules
-            .iter()
-            .any(|rule| rule.allows(pod.namespace(), &party, port))
-        {
+        if restriction.rules.iter().copied().any(allows) {
             return Ok(());
         }
         Err(Denial {
             direction: Direction::Ingress,
             policy: restriction.name.clone(),
         })
+    }
+
+    /// Whether the blocks of the ingress `rule` match the caller.
+    fn is_in_a_block_of(&self, rule: &Rule, call: Call<'_>) -> bool {
+        let Caller { address, origin, .. } = *call.caller;
+        let blocks = rule.peers.iter().filter_map(|peer| match peer {
+            Peer::Block(block) => Some(block).filter(|block| !block.excepts(address)),
+            Peer::Pods { .. } => None,
+        });
+        let blocks: Vec<&Block> = blocks.collect();
+
+        // A pod or node of another network could have any address of its kind here.
+        match origin {
+            Origin::Pod if !call.shares_network => self.covers_pods(&blocks, call.to.ip()),
+            Origin::Node if !call.shares_network => self.covers_nodes(&blocks, call.to.ip()),
+            _ => blocks.iter().any(|block| block.contains(address)),
+        }
     }
 
     /// None if the gateway has nothing to apply: no policy admits it at `port`, or one admits all its callers.
@@ -232,17 +226,17 @@ impl Network {
                     .iter()
                     .any(|rule| rule.allows(pod.namespace(), &gateway, port))
             });
-        let (first, ..) = admitting.first()?;
-        if admitting.iter().any(|(_, policy, _)| policy.admits_any_caller) {
+        if admitting.is_empty() || admitting.iter().any(|(_, policy, _)| policy.admits_any_caller) {
             return None;
         }
 
-        let closest = others
-            .iter()
-            .map(|(name, policy, rules)| rank(name, policy, rules))
-            .min();
+        // A policy that admits the gateway to a whole namespace rarely lists the callers of a pod.
+        let for_some_pods = admitting.iter().filter(|(_, policy, _)| !policy.pods.is_empty());
+        let candidates = others.iter().chain(for_some_pods);
+        let closest = candidates.min_by_key(|(_, policy, rules)| rank(policy, rules));
+
         Some(Restriction {
-            name: closest.map_or(first, |(.., name)| name),
+            name: closest.or(admitting.first())?.0,
             rules: admitting
                 .iter()
                 .chain(&others)
@@ -266,6 +260,6 @@ impl Network {
 
 /// The lowest rank is named in a denial. Users look for the policy that lists the allowed calls of a pod, and not for the default of
 /// its namespace.
-fn rank<'n>(name: &'n PolicyName, policy: &Policy, rules: &[Rule]) -> (bool, bool, &'n PolicyName) {
-    (rules.is_empty(), policy.pods.is_empty(), name)
+fn rank(policy: &Policy, rules: &[Rule]) -> (bool, bool) {
+    (rules.is_empty(), policy.pods.is_empty())
 }

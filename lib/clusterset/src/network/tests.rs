@@ -1,6 +1,6 @@
 //! The addresses of a cluster. `discovery/kubernetes` tests the policies, because it reads them from YAML.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::*;
@@ -24,6 +24,7 @@ fn network(pods: &[&str], pod_ranges: &[&str]) -> Network {
         gateway_addresses: Vec::new(),
         nodes: BTreeSet::from([address("192.168.0.1")]),
         internal_ips: BTreeSet::from([address("192.168.0.1")]),
+        bridges: BTreeMap::new(),
         pod_ranges: pod_ranges.iter().map(|range| range.parse().unwrap()).collect(),
         client_ranges: vec!["172.16.0.0/24".parse().unwrap()],
         public_services: BTreeSet::from([ServiceKey::parse("shop/public").unwrap()]),
@@ -108,7 +109,7 @@ fn a_block_covers_the_pods_if_its_range_has_all_and_its_exceptions_leave_one() {
         let except = except.iter().map(|range| range.parse().unwrap()).collect();
         let block = Block::new(range.parse().unwrap(), except);
         assert_eq!(
-            network.covers_pods(&block, address("10.0.0.1")),
+            network.covers_pods(&[&block], address("10.0.0.1")),
             expected,
             "{block:?}"
         );

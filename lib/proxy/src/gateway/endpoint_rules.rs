@@ -38,6 +38,8 @@ pub(super) struct FlowCaller {
     pub(super) pod: ClientPod,
     /// Whom NetworkPolicies must allow. It is known after [`EndpointRules::admit`].
     pub(super) original: Option<Arc<network::Caller>>,
+    /// Whether it is a sidecar that NetworkPolicies deny in its own cluster. That is known after [`EndpointRules::admit`] too.
+    pub(super) is_denied_at_home: bool,
 }
 
 impl FlowCaller {
@@ -48,6 +50,7 @@ impl FlowCaller {
             source: None,
             pod: ClientPod::Unnamed,
             original: None,
+            is_denied_at_home: false,
         }
     }
 
@@ -98,7 +101,10 @@ impl EndpointRules {
         attempts: &mut Vec<Attempt>,
     ) -> Result<(), FlowError> {
         let process = &upstream.process;
-        caller.original = self.network.admit(upstream, arrival, id, attempts).await?;
+        caller.is_denied_at_home =
+            caller.source.is_some() && self.network.denies_at_home(upstream, arrival, id);
+        let admitted = self.network.admit(upstream, arrival, id, attempts).await;
+        caller.original = admitted.map_err(|error| error.or_denied_at_home(caller.is_denied_at_home))?;
 
         // No handshake shows that the sender of a datagram has its address.
         if caller.source.is_none() && id.protocol == Protocol::Tcp {

@@ -41,6 +41,8 @@ pub(super) enum Arrival {
 #[derive(Debug, Clone)]
 pub(super) struct LocalClient {
     address: IpAddr,
+    /// The address from which its application calls. The tunnel of a sidecar may use the other IP family.
+    application: IpAddr,
     entry: Entry,
     /// Whether it has proven an identity of this cluster.
     is_sidecar: bool,
@@ -53,6 +55,7 @@ impl Arrival {
     pub(super) fn at_listener(address: SocketAddr, entry: Entry) -> Self {
         Self::Client(LocalClient {
             address: address.ip().to_canonical(),
+            application: address.ip().to_canonical(),
             entry,
             is_sidecar: false,
             namespace: None,
@@ -72,6 +75,7 @@ impl Arrival {
             };
             return Self::Client(LocalClient {
                 address: tunnel.remote_addr().ip().to_canonical(),
+                application: header.client.ip().to_canonical(),
                 entry: Entry {
                     protocol,
                     port: GATEWAY_PORT,
@@ -156,16 +160,7 @@ impl NetworkRules {
 
         let shares_network = !source(&upstream.process, arrival.other_cluster(), None).is_of_other_network;
         let denial_of = |network: &Arc<Network>, caller: &Arc<Caller>, attempt: &Attempt| {
-            let question = Question {
-                caller: Arc::clone(caller),
-                shares_network,
-                namespace: id.service.namespace.clone(),
-                protocol: id.protocol,
-                to: attempt.address()?,
-            };
-            self.verdicts
-                .get(network, question, |question| judge(network, question))
-                .err()
+            self.denial(network, caller, shares_network, id, attempt.address()?)
         };
 
         if caller.is_pending
@@ -201,17 +196,49 @@ impl NetworkRules {
             let Arrival::Client(client) = arrival else {
                 return None;
             };
-            let network = upstream.pods.network()?;
+            let network = upstream
+                .pods
+                .network()
+                .filter(|network| !network.policies.is_empty())?;
             let caller = self.describe(&network, client, id)?;
 
             let snapshot = upstream.process.snapshots.current()?;
             let (import, port) = id.find(&snapshot)?;
             let endpoints = import.clusters.get(&snapshot.cluster)?.endpoints(port, None);
-            let addresses = endpoints.map(|(endpoint, number)| SocketAddr::new(endpoint.address, number));
+            let mut denials = endpoints.map(|(endpoint, number)| {
+                self.denial(
+                    &network,
+                    &caller,
+                    true,
+                    id,
+                    SocketAddr::new(endpoint.address, number),
+                )
+            });
 
-            Some(network.denies_at_all(&caller, &id.service.namespace, id.protocol, addresses))
+            Some(denials.next()?.is_some() && denials.all(|denial| denial.is_some()))
         };
         denies().unwrap_or(false)
+    }
+
+    fn denial(
+        &self,
+        network: &Arc<Network>,
+        caller: &Arc<Caller>,
+        shares_network: bool,
+        id: &PortId,
+        to: SocketAddr,
+    ) -> Option<Denial> {
+        let question = Question {
+            caller: Arc::clone(caller),
+            shares_network,
+            namespace: id.service.namespace.clone(),
+            protocol: id.protocol,
+            to,
+        };
+
+        self.verdicts
+            .get(network, question, |question| judge(network, question))
+            .err()
     }
 
     /// Describes a client of this cluster. If that needs a wait, `network` is the newest one afterwards.
@@ -248,7 +275,8 @@ impl NetworkRules {
             return None;
         }
 
-        let key = (client.address, client.entry, id.service.namespace.clone());
+        let address = pod.address_like(client.application).unwrap_or(client.address);
+        let key = (address, client.entry, id.service.namespace.clone());
         Some(self.callers.get(network, key, |(address, entry, namespace)| {
             Arc::new(fit_caller(network.caller(*address, pod, *entry, namespace)))
         }))

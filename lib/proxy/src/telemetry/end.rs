@@ -73,7 +73,15 @@ impl FlowError {
 
     /// Whether a NetworkPolicy denies the caller. The client then sees a failed connection, as it does without a gateway.
     pub(crate) fn is_of_network_policy(&self) -> bool {
-        self.kind == ErrorKind::Refused(Refusal::NetworkPolicy)
+        matches!(self.kind, ErrorKind::Refused(refusal) if refusal.is_of_network_policy())
+    }
+
+    /// This error for a sidecar. If its pod `is_denied_at_home`, the sidecar learns that instead.
+    pub(crate) fn or_denied_at_home(self, is_denied_at_home: bool) -> Self {
+        if is_denied_at_home {
+            return Self::new(ErrorKind::Refused(Refusal::DeniedAtHome), self.detail);
+        }
+        self
     }
 
     /// The reason that a peer gets.

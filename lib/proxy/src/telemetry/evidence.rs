@@ -36,6 +36,16 @@ impl Telemetry {
         self.ledger.lock().note_reset(cluster, self.process.now());
     }
 
+    /// NetworkPolicies deny the pod of this sidecar at `service` in its own cluster. A drain or a drill does not cause these failures.
+    pub(crate) fn note_denied(&self, service: &ServiceKey) {
+        self.ledger.lock().exclude(service);
+    }
+
+    /// A connection has reached `service`, so its calls count again.
+    pub(crate) fn note_admitted(&self, service: &ServiceKey) {
+        self.ledger.lock().include(service);
+    }
+
     /// Begins to count `call`. None if it does not count.
     pub(super) fn begin_judged(&self, call: JudgedCall, is_request: bool) -> Option<Ticket> {
         self.ledger.lock().begin(call, is_request, self.process.now())

@@ -93,6 +93,8 @@ pub(super) struct Ledger {
     drill: Option<DrillCounts>,
     /// Most services with their own count in a drill.
     drill_services_max: usize,
+    /// The services whose calls do not count.
+    excluded: BTreeSet<ServiceKey>,
     pub(super) successors: Successors,
     /// The service ports whose servers have spoken first during this drain or drill.
     pub(super) greeters: BTreeSet<(ServiceKey, u16)>,
@@ -107,6 +109,7 @@ impl Ledger {
             step: None,
             drill: None,
             drill_services_max,
+            excluded: BTreeSet::new(),
             successors: Successors::default(),
             greeters: BTreeSet::new(),
         }
@@ -143,8 +146,24 @@ impl Ledger {
         }
     }
 
+    /// The running and the next calls to `service` do not count.
+    pub(super) fn exclude(&mut self, service: &ServiceKey) {
+        self.running
+            .retain(|_, running| running.call.to.service != *service);
+        self.excluded.insert(service.clone());
+    }
+
+    /// The next calls to `service` count again.
+    pub(super) fn include(&mut self, service: &ServiceKey) {
+        self.excluded.remove(service);
+    }
+
     /// None if the call does not count.
     pub(super) fn begin(&mut self, call: JudgedCall, is_request: bool, now: Instant) -> Option<Ticket> {
+        if self.excluded.contains(&call.to.service) {
+            return None;
+        }
+
         let is_successor = self.successors.are_awaited(&call.to.service, now);
         match &call.to.drain {
             Some(drain) => self.enter_step(drain.step, now),
@@ -455,6 +474,23 @@ mod tests {
 
         ledger.end(ticket, begin + 3 * SECOND);
         assert_eq!(ledger.take_step(), None);
+    }
+
+    #[test]
+    fn the_calls_to_an_excluded_service_do_not_count() {
+        let now = Instant::now();
+        let call = call(Some(step(1)), true);
+        let mut ledger = Ledger::new("shop/app", 10);
+        let running = ledger.begin(call.clone(), true, now).unwrap();
+
+        ledger.exclude(&call.to.service);
+        ledger.end(running, now);
+        assert_eq!(ledger.begin(call.clone(), true, now), None);
+        assert_eq!(ledger.take_step(), None);
+
+        ledger.include(&call.to.service);
+        answer(&mut ledger, call, [now; 2]);
+        assert_eq!(ledger.take_step().unwrap().tally.total.calls, 1);
     }
 
     #[test]

@@ -196,7 +196,12 @@ impl Upstream {
             _ => race_attempts(self, route).await,
         };
 
-        let connected = connected.map_err(|reasons| error::not_connected(&route.callee, &reasons))?;
+        let connected = connected.map_err(|reasons| {
+            error::not_connected(&route.callee, &reasons).or_denied_at_home(route.is_denied_at_home)
+        })?;
+        if let Some(port) = route.callee.service() {
+            self.telemetry.note_admitted(&port.service);
+        }
         if self.process.is_gateway() && route.attempts[0].cluster().is_none() {
             self.note_local_flow(&route.callee, &connected.attempt);
         }
@@ -341,6 +346,9 @@ async fn race_attempts(
                     Err(error) => {
                         tracing::debug!(flow = %route.callee, ?attempt, %error, "attempt failed");
                         remote.remove(&number);
+                        if let Some(port) = route.callee.service().filter(|_| error.is_denied_at_home()) {
+                            upstream.telemetry.note_denied(&port.service);
+                        }
                         let is_last_here = attempts.get(number + 1).map(Attempt::cluster) != Some(attempt.cluster());
                         let stays = route.stays_in_cluster && is_last_here && (error.is_refusal() || error.blames_endpoint());
                         let stays = stays || (error.is_full() && !upstream.may_split(&route.callee));

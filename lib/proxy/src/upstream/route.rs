@@ -70,6 +70,8 @@ pub(crate) struct Route {
     pub(crate) pod: ClientPod,
     /// Whom NetworkPolicies must allow.
     pub(crate) caller: Option<Arc<Caller>>,
+    /// Whether that caller is a sidecar whose own cluster denies it. The sidecar learns that if the flow fails.
+    pub(crate) is_denied_at_home: bool,
     /// The flow of a sidecar that a gateway passes on.
     pub(crate) opener: Option<FlowPath>,
 }
@@ -91,6 +93,7 @@ impl Route {
             client_hello: None,
             pod: ClientPod::Unnamed,
             caller: None,
+            is_denied_at_home: false,
             opener: None,
         }
     }

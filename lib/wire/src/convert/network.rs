@@ -243,6 +243,7 @@ impl From<&Pod> for v1::PodDetails {
         Self {
             labels: pod.labels.as_str().to_owned(),
             ports: pod.ports.iter().map(named).collect(),
+            dual_stack: pod.dual_stack.into_iter().flatten().map(address_bytes).collect(),
             started_unix: pod.started_unix,
             disputed: pod.is_disputed,
         }
@@ -270,6 +271,7 @@ pub(crate) fn pod(account: &str, details: Option<&v1::PodDetails>) -> Result<Pod
     Ok(Pod {
         labels: details.labels.as_str().into(),
         ports: details.ports.iter().map(named).collect::<Result<_, _>>()?,
+        dual_stack: addresses::<Vec<_>>(&details.dual_stack)?.try_into().ok(),
         started_unix: details.started_unix,
         is_disputed: details.disputed,
         ..bare
@@ -278,6 +280,11 @@ pub(crate) fn pod(account: &str, details: Option<&v1::PodDetails>) -> Result<Pod
 
 impl From<&Site> for v1::NetworkSite {
     fn from(site: &Site) -> Self {
+        let bridges = site.bridges.iter().map(|(address, internal_ip)| v1::NodeBridge {
+            address: address_bytes(*address),
+            internal_ip: address_bytes(*internal_ip),
+        });
+
         Self {
             account: site.gateway.account.to_string(),
             gateway: Some((&site.gateway).into()),
@@ -289,6 +296,7 @@ impl From<&Site> for v1::NetworkSite {
                 .collect(),
             nodes: site.nodes.iter().copied().map(address_bytes).collect(),
             internal_ips: site.internal_ips.iter().copied().map(address_bytes).collect(),
+            bridges: bridges.collect(),
             pod_ranges: texts(&site.pod_ranges),
             client_ranges: texts(&site.client_ranges),
             public_services: site.public_services.iter().map(Into::into).collect(),
@@ -304,12 +312,19 @@ impl TryFrom<&v1::NetworkSite> for Site {
             .public_services
             .iter()
             .map(|key| service_key("public_services", Some(key)));
+        let bridges = site.bridges.iter().map(|bridge| {
+            Ok((
+                address("bridges", &bridge.address)?,
+                address("bridges", &bridge.internal_ip)?,
+            ))
+        });
 
         Ok(Self {
             gateway: pod(&site.account, site.gateway.as_ref())?,
             gateway_addresses: addresses(&site.gateway_addresses)?,
             nodes: addresses(&site.nodes)?,
             internal_ips: addresses(&site.internal_ips)?,
+            bridges: bridges.collect::<Result<_, InvalidField>>()?,
             pod_ranges: ranges(&site.pod_ranges)?,
             client_ranges: ranges(&site.client_ranges)?,
             public_services: public.collect::<Result<_, _>>()?,

@@ -97,20 +97,29 @@ fn the_policies_stay_in_force_without_an_agent() {
 
 #[test]
 #[ignore = "takes minutes; `make same-callers` runs it"]
-fn denied_callers_do_not_roll_back_a_drain() {
+fn denied_callers_fail_no_drain_and_no_drill() {
     let stage = Stage::start(&binary(), true);
     let case = Case::only_frontend(0);
     stage.apply_case(&case);
 
     let url = stage::clusterset_url("plain", case.port);
-    for caller in CALLERS {
+    let callers = [CALLERS[1], CALLERS[2], CALLERS[4]];
+    for caller in callers {
         stage.keep_calling(caller, &url);
     }
+    let succeed = |command: &str| {
+        let output = stage.tombolo(&Vec::from_iter(command.split(' ')));
+        assert!(output.status.success(), "{command}: {output:?}");
+    };
 
-    let drained = stage.tombolo(&["drain", "c1", "--force", "--steps=50,0", "--step-duration=15s"]);
-    assert!(drained.status.success(), "{drained:?}");
-    let statuses = CALLERS.map(|caller| stage.call(caller, std::slice::from_ref(&url)).concat());
-    assert_eq!(statuses, ["200", "200", "000", "000", "503"]);
+    succeed("drain c1 --force --steps=50,0 --step-duration=15s");
+    let statuses = callers.map(|caller| stage.call(caller, std::slice::from_ref(&url)).concat());
+    assert_eq!(statuses, ["200", "000", "503"]);
+
+    succeed("undrain c1");
+    succeed(
+        "drill run --kind=service-down --target=c1 --service=shop/plain --port=8100 --rate=20 --stop-on-harm --yes",
+    );
 }
 
 /// The results of all compared calls.

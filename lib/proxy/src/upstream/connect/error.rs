@@ -106,7 +106,12 @@ impl ConnectError {
 
     /// Whether a NetworkPolicy denies the caller.
     pub(super) fn is_of_network_policy(&self) -> bool {
-        matches!(self, Self::Tunnel(OpenError::Refused { refusal, .. }) if *refusal == Refusal::NetworkPolicy)
+        matches!(self, Self::Tunnel(OpenError::Refused { refusal, .. }) if refusal.is_of_network_policy())
+    }
+
+    /// Whether NetworkPolicies deny the pod of this sidecar in its own cluster.
+    pub(super) fn is_denied_at_home(&self) -> bool {
+        matches!(self, Self::Tunnel(OpenError::Refused { refusal, .. }) if *refusal == Refusal::DeniedAtHome)
     }
 
     /// Whether another attempt may succeed. A refusal can concern the caller and hold everywhere.

@@ -159,6 +159,7 @@ pub(super) mod tests {
                 protocol: Protocol::Udp,
                 number: 53,
             }],
+            dual_stack: Some(["10.1.0.7", "fd00::7"].map(|text| text.parse().unwrap())),
             started_unix: Some(7),
             is_disputed: true,
             ..Pod::new(account.parse().unwrap())
@@ -168,6 +169,7 @@ pub(super) mod tests {
             gateway_addresses: vec!["fd00::1".parse().unwrap()],
             nodes: ["10.0.0.1".parse().unwrap()].into(),
             internal_ips: ["10.0.0.2".parse().unwrap()].into(),
+            bridges: [("10.1.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap())].into(),
             pod_ranges: vec!["10.1.0.0/24".parse().unwrap()],
             client_ranges: vec!["10.2.0.0/24".parse().unwrap()],
             public_services: [account.parse().unwrap()].into(),

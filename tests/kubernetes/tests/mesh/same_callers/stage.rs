@@ -186,9 +186,9 @@ impl Stage {
         .0
     }
 
-    /// Starts a pod like `caller` that calls `url` for ten minutes, and waits for its first call.
+    /// Starts a pod like `caller` that calls `url` five times a second for ten minutes, and waits for its first call.
     pub(super) fn keep_calling(&self, caller: Caller, url: &str) {
-        let script = format!("for _ in $(seq 3000); do {}; sleep 0.2; done", curl(url));
+        let script = format!("for _ in $(seq 3000); do {} & sleep 0.2; done", curl(url));
         self.first_line_of(caller, &format!("steady-{}", caller.name), &script);
     }
 
