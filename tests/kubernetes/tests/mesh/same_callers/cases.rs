@@ -137,6 +137,11 @@ fn restriction(namespace: &str, direction: &str, port: u16, rng: &mut StdRng) ->
         let peers = (0..rng.random_range(1..=2)).map(|_| peer(others, rng));
         rule[if is_ingress { "from" } else { "to" }] = peers.collect();
 
+        // kube-router is no reference here: it ignores named ports for the blocks of an egress rule (`processEgressRules`).
+        if rule["to"].to_string().contains("ipBlock") && rule["ports"][0]["port"].is_string() {
+            rule["ports"][0]["port"] = port.into();
+        }
+
         let name = format!("{}-{number}", direction.to_lowercase());
         policies.push(policy(namespace, &name, direction, &pods, &json!([rule])));
     }
