@@ -85,8 +85,9 @@ pub(crate) async fn forward<F: Future<Output = End>>(
         let placement = {
             let labels = attempt.labels(&upstream.process.cluster);
             let placement = route.placement(&labels.cluster);
-            let first = (attempts > 1).then(|| route.attempts[0].labels(&upstream.process.cluster).cluster);
-            if let Some(first) = first.filter(|first| *first != labels.cluster && !was_denied) {
+            let first = (attempts > 1 && !was_denied)
+                .then(|| route.attempts[0].labels(&upstream.process.cluster).cluster);
+            if let Some(first) = first.filter(|first| *first != labels.cluster) {
                 record.missed(&first, &labels.cluster);
             }
             record.connected(labels, attempts);

@@ -358,12 +358,16 @@ impl Gateway {
         };
 
         let hostname = opening.target.hostname().cloned();
+        // A sidecar judges its calls itself, and does not know the NetworkPolicies.
+        let is_denied_at_home =
+            caller.source.is_some() && self.rules.denies_at_home(&self.upstream, &opening.arrival, id);
         let (attempts, judged) = match self.allowed_attempts(caller, id, opening).await {
             Ok(allowed) => allowed,
-            Err(error) => return Err(client.refuse(error).await),
+            Err(error) => return Err(client.refuse(error.or_denied_at_home(is_denied_at_home)).await),
         };
         let mut route = new_route(&client, caller, record.info.callee.clone(), attempts);
         route.hostname = hostname;
+        route.is_denied_at_home = is_denied_at_home;
         if is_balanced {
             record.report_to(self.upstream.failover_of_flows(id));
         }
@@ -579,7 +583,6 @@ fn new_route(client: &Client, caller: &FlowCaller, callee: Callee, attempts: Vec
         source: caller.source.clone(),
         pod: caller.pod.clone(),
         caller: caller.original.clone(),
-        is_denied_at_home: caller.is_denied_at_home,
         version: matches!(client, Client::Tunnel(flow) if flow.header().is_http1).then_some(Version::Http1),
         payload: match client {
             Client::Tunnel(flow) => flow.header().payload,

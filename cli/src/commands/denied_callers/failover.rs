@@ -53,19 +53,18 @@ pub(in crate::commands) fn findings(members: &[Member]) -> Vec<Finding> {
     findings
 }
 
-/// A warning for each member with policies whose services also run in Kubernetes clusters that are not among `members`.
+/// A warning for each member that exports from a namespace with policies, beside Kubernetes clusters that are not among `members`.
 pub(in crate::commands) fn not_compared(members: &[Member]) -> impl Iterator<Item = Finding> {
-    let with_policies = members
-        .iter()
-        .filter(|member| !member.network.policies.is_empty());
-
-    with_policies.filter_map(|member| {
+    members.iter().filter_map(|member| {
         let snapshot = &member.snapshot;
+        let restricted = BTreeSet::from_iter(member.network.policies.keys().map(|name| &name.namespace));
         let exported = snapshot
             .exports
             .keys()
-            .filter_map(|service| snapshot.imports.get(service));
+            .filter(|service| restricted.contains(&service.namespace));
+
         let missing: BTreeSet<String> = exported
+            .filter_map(|service| snapshot.imports.get(service))
             .flat_map(|import| import.clusters.keys())
             .filter(|id| find(members, id).is_none() && snapshot.platform(id) == Some(Platform::Kubernetes))
             .map(ToString::to_string)

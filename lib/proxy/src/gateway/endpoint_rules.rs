@@ -38,8 +38,6 @@ pub(super) struct FlowCaller {
     pub(super) pod: ClientPod,
     /// Whom NetworkPolicies must allow. It is known after [`EndpointRules::admit`].
     pub(super) original: Option<Arc<network::Caller>>,
-    /// Whether it is a sidecar that NetworkPolicies deny in its own cluster. That is known after [`EndpointRules::admit`] too.
-    pub(super) is_denied_at_home: bool,
 }
 
 impl FlowCaller {
@@ -50,7 +48,6 @@ impl FlowCaller {
             source: None,
             pod: ClientPod::Unnamed,
             original: None,
-            is_denied_at_home: false,
         }
     }
 
@@ -101,10 +98,7 @@ impl EndpointRules {
         attempts: &mut Vec<Attempt>,
     ) -> Result<(), FlowError> {
         let process = &upstream.process;
-        caller.is_denied_at_home =
-            caller.source.is_some() && self.network.denies_at_home(upstream, arrival, id);
-        let admitted = self.network.admit(upstream, arrival, id, attempts).await;
-        caller.original = admitted.map_err(|error| error.or_denied_at_home(caller.is_denied_at_home))?;
+        caller.original = self.network.admit(upstream, arrival, id, attempts).await?;
 
         // No handshake shows that the sender of a datagram has its address.
         if caller.source.is_none() && id.protocol == Protocol::Tcp {
@@ -142,7 +136,12 @@ impl EndpointRules {
         id: &PortId,
         call: Option<JudgedCall>,
     ) -> Option<JudgedCall> {
-        call.filter(|_| !self.network.denies_at_home(upstream, arrival, id))
+        call.filter(|_| !self.denies_at_home(upstream, arrival, id))
+    }
+
+    /// See [`NetworkRules::denies_at_home`].
+    pub(super) fn denies_at_home(&self, upstream: &Upstream, arrival: &Arrival, id: &PortId) -> bool {
+        self.network.denies_at_home(upstream, arrival, id)
     }
 
     /// Whether the rules of an endpoint among `attempts` ask for the pod at the address of the client. Its
