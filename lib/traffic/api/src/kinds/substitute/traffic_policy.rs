@@ -1,6 +1,6 @@
 //! The substitute of a TrafficPolicy.
 //!
-//! An invalid rate limit is left out. Without its key or its exceptions, it would refuse calls that nobody has limited.
+//! The substitute omits an invalid rate limit. A part of such a limit could refuse calls that the user did not want to limit.
 
 use serde_json::{Value, json};
 
