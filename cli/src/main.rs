@@ -31,6 +31,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// A DNS lookup cannot be cancelled, and must not delay the exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How often freed memory returns to the system.
+const RETURN_MEMORY_EVERY: Duration = Duration::from_secs(10);
+
 fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     disable_huge_pages();
@@ -49,6 +52,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    runtime.spawn(return_freed_memory());
     let result = runtime.block_on(commands::run(args));
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
 
@@ -58,6 +62,14 @@ fn main() -> ExitCode {
             output::print_error(&error);
             ExitCode::FAILURE
         }
+    }
+}
+
+/// The allocator returns memory only while it is in use. So an idle process would keep all that its last burst has needed.
+async fn return_freed_memory() {
+    loop {
+        tokio::time::sleep(RETURN_MEMORY_EVERY).await;
+        mimalloc::collect(true);
     }
 }
 
