@@ -10,7 +10,6 @@ mod service;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tombolo_clusterset::balance::limited;
 use tombolo_clusterset::balance::moves::Move;
 use tombolo_clusterset::model::merge::Conflict;
 use tombolo_clusterset::model::remote_calls::RemoteCalls;
@@ -120,7 +119,7 @@ impl ImportView {
                 Some(import) => drop(self.usable.insert(key.clone(), Arc::clone(import))),
                 None => drop(self.usable.remove(key)),
             }
-            self.refresh_export(inputs, key, view.as_ref().and_then(|view| view.state.as_deref()));
+            self.refresh_export(inputs, key);
             match view
                 .as_ref()
                 .and_then(|view| view.next_stage_ms(inputs.now_unix_ms))
@@ -169,7 +168,7 @@ impl ImportView {
         }
     }
 
-    fn refresh_export(&mut self, inputs: Inputs<'_>, key: &ServiceKey, imported: Option<&ImportState>) {
+    fn refresh_export(&mut self, inputs: Inputs<'_>, key: &ServiceKey) {
         let own = &inputs.site.cluster;
         let export = inputs
             .local_exports
@@ -185,13 +184,12 @@ impl ImportView {
             .get(key)
             .and_then(|records| records.get(own));
         let (spec, slices) = for_gateways(export, admitted.map(|record| &record.export));
-        let stated = inputs.remote_calls.get(key).copied().unwrap_or_default();
         let local = LocalExport {
             key: key.clone(),
             spec,
             slices,
             granted: inputs.watched.importers(key, own),
-            remote_calls: limited::effective(stated, imported.map(|state| &*state.import)),
+            remote_calls: inputs.remote_calls.get(key).copied().unwrap_or_default(),
         };
         if self.exports.get(key).is_none_or(|old| **old != local) {
             self.exports.insert(key.clone(), Arc::new(local));

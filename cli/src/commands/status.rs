@@ -8,6 +8,7 @@ pub(super) mod findings;
 mod outdated;
 mod pods;
 pub(super) mod services;
+mod standbys;
 mod text;
 
 use std::collections::{BTreeMap, BTreeSet};

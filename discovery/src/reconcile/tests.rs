@@ -524,7 +524,6 @@ fn the_limit_for_remote_calls_reaches_the_snapshot_and_not_the_brokers() {
     for (value, limit, reason) in [
         ("'8'", "8", "Valid"),
         ("0.5", "0.5", "Valid"),
-        // The default applies, and a service with one exporter has no limit.
         ("many", "unlimited", "InvalidAnnotation"),
         ("few", "unlimited", "InvalidAnnotation"),
         ("unlimited", "unlimited", "Valid"),

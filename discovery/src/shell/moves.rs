@@ -16,7 +16,7 @@ use tombolo_clusterset::balance::moves::{
     warning_start,
 };
 use tombolo_clusterset::model::policy::FAILBACK_ANNOTATION;
-use tombolo_clusterset::model::remote_calls::REMOTE_CALLS_ANNOTATION;
+use tombolo_clusterset::model::remote_calls::{REMOTE_CALLS_ANNOTATION, cap_advice};
 use tombolo_clusterset::{ClusterId, ServiceKey};
 
 use crate::platform::ClusterProblem;
@@ -29,6 +29,9 @@ const PUBLISH_EVERY: Duration = Duration::from_secs(3);
 
 /// The most warnings about single moves. A slow link concerns every service behind it.
 const WARNINGS_MAX: usize = 7;
+
+/// A cluster that serves less of the moved calls may be overloaded.
+const SERVED_PERCENT_MIN: u64 = 80;
 
 /// The current moves. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -220,7 +223,7 @@ fn warning(moved: &Move, count: &Count) -> ClusterProblem {
             return ClusterProblem {
                 message: refusal_warning(moved, percent.unwrap_or_default()),
                 advice: format!(
-                    "add pods in {from}, or set `{REMOTE_CALLS_ANNOTATION}` of its ServiceExport to two thirds of a pod's workers"
+                    "add pods in {from}, or raise `{REMOTE_CALLS_ANNOTATION}` of its ServiceExport if they have room"
                 ),
                 is_warning: true,
             };
@@ -246,18 +249,21 @@ fn warning(moved: &Move, count: &Count) -> ClusterProblem {
         ),
     };
 
-    let figures = count
-        .published
-        .recent
+    let recent = count.published.recent;
+    let figures = recent
         .and_then(|recent| figures(moved, recent))
         .unwrap_or_default();
+    let advice = match recent.and_then(|recent| recent.to.percent()) {
+        Some(served) if served < SERVED_PERCENT_MIN => format!("{advice}; {}", cap_advice(to)),
+        _ => advice.to_owned(),
+    };
     ClusterProblem {
         message: format!(
             "{} {to} ({} so far), because {from} {reason}{figures}",
             warning_start(service),
             count.calls
         ),
-        advice: advice.to_owned(),
+        advice,
         is_warning: true,
     }
 }
@@ -324,6 +330,37 @@ mod tests {
 
         assert_eq!(warnings_after(Some(recent(96))), [format!("{start}. {figures}")]);
         assert_eq!(warnings_after(None), [start], "the report has no figures");
+    }
+
+    #[test]
+    fn a_standby_that_fails_the_moved_calls_is_advised_a_cap() {
+        let moved = Move {
+            service: key("shop/web"),
+            from: cluster("east"),
+            to: cluster("west"),
+            cause: Cause::Overflow,
+        };
+        let advises_cap = |succeeded| {
+            let to = Successes {
+                calls: 100,
+                succeeded,
+            };
+            let published = MovedCalls {
+                new: 1,
+                recent: Some(RecentCalls { to, ..recent(100) }),
+            };
+            warning(
+                &moved,
+                &Count {
+                    published,
+                    ..Count::default()
+                },
+            )
+            .advice
+            .contains(REMOTE_CALLS_ANNOTATION)
+        };
+
+        assert_eq!([100, 80, 30].map(advises_cap), [false, false, true]);
     }
 
     #[test]

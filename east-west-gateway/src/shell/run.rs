@@ -20,6 +20,7 @@ use tombolo_proxy::drill::plan::REPORT_MAX_BYTES;
 use tombolo_proxy::drill::{Sender, send_traffic};
 use tombolo_proxy::gateway::{Gateway, IDLE_GRACE};
 use tombolo_proxy::upstream::Settings;
+use tombolo_tunnel::window::Budget;
 use tombolo_tunnel::{
     BindError, Endpoint, EndpointConfig, IdentityConfig, Limits, LocalIdentity, LocalIdentityError,
     TransportChoice,
@@ -168,6 +169,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
     let reports = Arc::new(watch::Sender::default());
     let (links_changed, links) = watch::channel(Arc::default());
     let pool = Pool::new(seams.clone());
+    let budget = Budget::new(section.buffer_bytes());
     let settings = Settings {
         cluster: site.cluster.clone(),
         locality: site.locality.clone(),
@@ -181,6 +183,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
         metrics: Arc::new(metrics.clone()),
         observer,
         receivers,
+        budget: Some(Arc::clone(&budget)),
         own: None,
         pod: Vec::new(),
         local_first,
@@ -213,6 +216,7 @@ async fn serve(config: Config, seams: Seams, shutdown: Shutdown) -> Result<(), E
 
     let endpoint = EndpointConfig {
         metrics: tunnel_metrics,
+        shared_budget: Some(budget),
         waits_for_udp: takeover.has_predecessor,
         ..endpoint_config(&context.site, &section, own_ports)
     };

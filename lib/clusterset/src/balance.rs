@@ -11,7 +11,7 @@
 //! 3. Within the cluster, [`ejection`] leaves out the endpoints that fail, and [`load`] chooses among the others. Behind a gateway,
 //!    [`local`] chooses.
 //! 4. If the connection fails or is slow, [`dispatch`] starts the next attempt.
-//! 5. The [`receiver`] may refuse a call of another cluster at a port that is [`limited`]. The call then tries the other clusters.
+//! 5. The [`receiver`] may refuse a call of another cluster at a port that is [`limited`] by a stated cap. The call then tries the other clusters.
 //!
 //! [`choice`] takes the first three steps for each try of a call.
 //!

@@ -5,19 +5,23 @@
 //! ```
 
 pub(crate) mod answer;
+mod busy_servers;
 mod downstream;
 mod exchange;
 mod replay;
 mod reply;
+mod role;
 mod server;
 mod target;
 mod upgrade;
+mod uploads;
 
 use std::pin::Pin;
 
-pub(crate) use self::downstream::{Dialler, Downstream, GatewayClient, Public, Role, Session};
+pub(crate) use self::downstream::{Downstream, Session};
 pub(crate) use self::exchange::{Exchange, NextStep, connect_ahead};
 pub(crate) use self::reply::{KeptResponse, Reply};
+pub(crate) use self::role::{Dialler, GatewayClient, Public, Role};
 pub(crate) use self::server::{HEAD_TIMEOUT, Handler, serve};
 pub(crate) use self::target::{HeaderChange, HttpTarget};
 

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tombolo_clusterset::ClusterId;
+use tombolo_clusterset::balance::limited::Unit;
 use tombolo_daemon::connection_limit::{ConnectionLimit, source_of};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::when_woken;
@@ -41,6 +42,7 @@ use crate::flow::detect::{self, Expectation, PATIENCE, Protocol, SILENCE};
 use crate::flow::{self, Permit};
 use crate::http::{self, Handler};
 use crate::outbound::Outbound;
+use crate::receivers::{Full, RemoteCall};
 use crate::telemetry::{Direction, End, ErrorKind, FlowError, FlowRecord, Record};
 use crate::transport::opening::Content;
 use crate::transport::reply::Incoming;
@@ -335,6 +337,7 @@ impl Inbound {
             };
         }
 
+        let _remote_call = self.admit_remote_call(caller, policy.as_deref(), Unit::Connection)?;
         let endpoint = connected.attempt.labels(&process.cluster);
         if is_call {
             admitter.call.count_connection(&rule, false);
@@ -353,6 +356,27 @@ impl Inbound {
             reason = when_woken(caller.until_revoked(&process.identity)) => End::Revoked(reason),
             end = when_woken(self.until_denied(caller, client, changes)) => end,
         }))
+    }
+
+    /// Counts a call against the cap of the application's export, if `caller` is in another cluster.
+    fn admit_remote_call(
+        &self,
+        caller: &Caller,
+        policy: Option<&InboundPolicy>,
+        unit: Unit,
+    ) -> Result<Option<RemoteCall>, Full> {
+        let upstream = self.upstream();
+        let is_remote = caller
+            .cluster
+            .as_ref()
+            .is_some_and(|one| *one != upstream.process.cluster);
+
+        match policy.and_then(|policy| policy.capped.as_ref()) {
+            Some(port) if is_remote && (unit == Unit::Request || port.is_http) => {
+                upstream.admit_remote_call(&port.id, unit)
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Gives a caller that was silent more time for its first bytes.

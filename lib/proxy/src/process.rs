@@ -34,8 +34,8 @@ pub struct Process {
     pub(crate) changes: Changes,
     pub(crate) outdated_keys: OutdatedKeys,
     pub(crate) warnings: LogLimit,
-    /// Limits the growth of the windows of all streams.
-    pub(crate) growth_budget: Arc<Budget>,
+    /// Limits the growth of the windows of all streams, and the unread uploads of a gateway.
+    pub(crate) budget: Arc<Budget>,
     pub(crate) generators: Generators,
 }
 

@@ -1,4 +1,4 @@
-//! The [limits for the calls of other clusters](tombolo_clusterset::balance::receiver) of one process, and their metrics.
+//! The [caps for the calls of other clusters](tombolo_clusterset::balance::receiver) of one process, and their metrics.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,15 +12,16 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use tombolo_clusterset::balance::limited::{is_limited, pods_of_gateway};
+use tombolo_clusterset::balance::limited::{Unit, pods_of_gateway};
 use tombolo_clusterset::balance::moves::{Cause, Move, MovedCalls};
-use tombolo_clusterset::balance::receiver::{Receiver, Ticket};
+use tombolo_clusterset::balance::receiver::Receiver;
 use tombolo_clusterset::balance::served::ServedCalls;
-use tombolo_clusterset::model::call_result::{CallEnd, CallResult};
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
+use tombolo_tunnel::Refusal;
 
 use crate::callee::PortId;
 use crate::process::Process;
+use crate::telemetry::{ErrorKind, FlowError};
 
 /// The exported ports that other clusters have called. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -30,27 +31,37 @@ pub struct Receivers(Arc<Mutex<BTreeMap<PortId, Arc<Mutex<Port>>>>>);
 struct Port {
     /// This cluster.
     cluster: ClusterId,
-    /// What `rule` was configured from.
+    /// The snapshot that `caps` were computed from.
     snapshot: Weak<Snapshot>,
-    is_limited: bool,
+    /// None if the export states no cap.
+    caps: Option<Caps>,
     rule: Receiver,
     recent: ServedCalls,
     refused: u64,
 }
 
-/// An open call of another cluster. If it is dropped without a result, it ends without teaching the limit anything.
-#[derive(Debug)]
-pub(crate) struct RemoteCall {
-    port: Arc<Mutex<Port>>,
-    admitted: Option<Ticket>,
-    began: Instant,
+/// This process's part of a stated cap, for each [`Unit`].
+#[derive(Debug, Clone, Copy)]
+struct Caps {
+    requests: f64,
+    connections: f64,
 }
+
+/// An open call of another cluster. It counts against the cap of its port until it is dropped.
+#[derive(Debug)]
+pub(crate) struct RemoteCall(Arc<Mutex<Port>>);
 
 /// A port has as many open calls of other clusters as it takes.
 #[derive(Debug, thiserror::Error)]
 #[error("{cluster} takes no further calls of other clusters now; see `tombolo status`")]
 pub(crate) struct Full {
     pub(crate) cluster: ClusterId,
+}
+
+impl From<Full> for FlowError {
+    fn from(full: Full) -> Self {
+        Self::new(ErrorKind::Refused(Refusal::Full), full)
+    }
 }
 
 impl Receivers {
@@ -61,8 +72,13 @@ impl Receivers {
         receivers
     }
 
-    /// Opens a call of another cluster to the exported port `id`. None if that port has no limit.
-    pub(crate) fn admit(&self, process: &Process, id: &PortId) -> Result<Option<RemoteCall>, Full> {
+    /// Opens a call of another cluster to the exported port `id`. None if that port has no cap.
+    pub(crate) fn admit(
+        &self,
+        process: &Process,
+        id: &PortId,
+        unit: Unit,
+    ) -> Result<Option<RemoteCall>, Full> {
         let Some(snapshot) = process.snapshots.current() else {
             return Ok(None);
         };
@@ -70,25 +86,23 @@ impl Receivers {
         let mut port = shared.lock();
 
         port.follow(&snapshot, id, process.is_gateway());
-        if !port.is_limited {
-            return Ok(None);
-        }
+        port.rule.cap = match (port.caps, unit) {
+            (None, _) => return Ok(None),
+            (Some(caps), Unit::Request) => caps.requests,
+            (Some(caps), Unit::Connection) => caps.connections,
+        };
 
         let now = process.now();
-        let Some(admitted) = port.rule.admit(now) else {
+        if !port.rule.admit(now) {
             let cluster = port.cluster.clone();
             port.refused += 1;
             port.recent
                 .on_move((cluster.clone(), cluster.clone(), Cause::Refusal), now);
             return Err(Full { cluster });
-        };
+        }
         drop(port);
 
-        Ok(Some(RemoteCall {
-            port: shared,
-            admitted: Some(admitted),
-            began: now,
-        }))
+        Ok(Some(RemoteCall(shared)))
     }
 
     /// The recent refusals of all ports.
@@ -110,7 +124,7 @@ impl Receivers {
         let new = Port {
             cluster: snapshot.cluster.clone(),
             snapshot: Weak::new(),
-            is_limited: false,
+            caps: None,
             rule: Receiver::default(),
             recent: ServedCalls::default(),
             refused: 0,
@@ -126,43 +140,33 @@ impl Port {
         }
         self.snapshot = Arc::downgrade(snapshot);
 
-        let limited = id
-            .find_export(snapshot)
-            .filter(|(export, port)| is_limited(export, port));
-        self.is_limited = limited.is_some();
-
-        if let Some((export, port)) = limited {
-            let pods = if is_gateway {
-                pods_of_gateway(snapshot, export, port)
-            } else {
-                1.0
+        self.caps = id.find_export(snapshot).and_then(|(export, port)| {
+            let cap_per_pod = export.remote_calls.cap_per_pod()?;
+            let cap = |unit| {
+                let pods = if is_gateway {
+                    pods_of_gateway(snapshot, export, port, unit)
+                } else {
+                    1.0
+                };
+                cap_per_pod * pods
             };
-            self.rule.configure(export.remote_calls.cap_per_pod(), pods);
-        }
-    }
-}
 
-impl RemoteCall {
-    /// The response has begun, or the call has ended without one.
-    pub(crate) fn finish(mut self, end: CallEnd, now: Instant) {
-        self.close(end, now);
-    }
-
-    fn close(&mut self, end: CallEnd, now: Instant) {
-        let Some(admitted) = self.admitted.take() else {
-            return;
-        };
-        let wait = now.saturating_duration_since(self.began);
-
-        let port = &mut *self.port.lock();
-        port.rule.finish(admitted, CallResult { end, wait }, now);
-        port.recent.on_result(&port.cluster, end.is_success(), now);
+            Some(Caps {
+                requests: cap(Unit::Request),
+                connections: cap(Unit::Connection),
+            })
+        });
     }
 }
 
 impl Drop for RemoteCall {
     fn drop(&mut self) {
-        self.close(CallEnd::Broken, tokio::time::Instant::now().into_std());
+        let now = tokio::time::Instant::now().into_std();
+        let port = &mut *self.0.lock();
+
+        port.rule.finish(now);
+        // The report of refusals needs only the number of the admitted calls, so each counts as a success.
+        port.recent.on_result(&port.cluster, true, now);
     }
 }
 
@@ -174,8 +178,8 @@ impl Collector for Receivers {
         for (id, port) in &*self.0.lock() {
             let port = port.lock();
             *refused.entry(id.service.clone()).or_default() += port.refused;
-            if let Some(limit) = port.rule.limit().filter(|_| port.is_limited) {
-                *limits.entry(id.service.clone()).or_default() += limit;
+            if port.caps.is_some() {
+                *limits.entry(id.service.clone()).or_default() += port.rule.cap;
             }
         }
         if refused.is_empty() {

@@ -60,6 +60,9 @@ where
 /// How a [`Layer`] reads from its `io`.
 pub(crate) trait ReadFilter<T: AsyncRead + Unpin>: Send + Unpin + Debug {
     fn read(&mut self, io: &mut T, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>>;
+
+    /// The layer passes a write on.
+    fn on_write(&mut self) {}
 }
 
 /// Reads from `io` through `filter`, and passes all writes on.
@@ -147,8 +150,9 @@ impl<T: AsyncRead + Unpin, F: ReadFilter<T>> AsyncRead for Layer<T, F> {
     }
 }
 
-impl<T: AsyncWrite + Unpin, F: Unpin> AsyncWrite for Layer<T, F> {
+impl<T: AsyncRead + AsyncWrite + Unpin, F: ReadFilter<T>> AsyncWrite for Layer<T, F> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.filter.on_write();
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
 
@@ -158,6 +162,7 @@ impl<T: AsyncWrite + Unpin, F: Unpin> AsyncWrite for Layer<T, F> {
         cx: &mut Context<'_>,
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.filter.on_write();
         Pin::new(&mut self.io).poll_write_vectored(cx, bytes)
     }
 

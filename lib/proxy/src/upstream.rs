@@ -36,6 +36,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
+use tombolo_clusterset::balance::limited::Unit;
 use tombolo_clusterset::network::Network;
 use tombolo_clusterset::{ClusterId, Link, Locality};
 use tombolo_daemon::log_limit::LogLimit;
@@ -110,8 +111,10 @@ pub struct Settings {
     pub metrics: Arc<dyn Metrics>,
     /// Who calls whom, the access log and traces.
     pub observer: Arc<Observer>,
-    /// The limits for the calls of other clusters.
+    /// The caps for the calls of other clusters.
     pub receivers: Receivers,
+    /// The memory for unread data, which a gateway shares with its tunnels. None: the process has a budget of its own.
+    pub budget: Option<Arc<Budget>>,
 }
 
 /// The backends of one process.
@@ -154,7 +157,7 @@ impl Upstream {
             changes: Changes::default(),
             outdated_keys: OutdatedKeys::default(),
             warnings: LogLimit::default(),
-            growth_budget: Budget::new(GROWTH_BUDGET),
+            budget: settings.budget.unwrap_or_else(|| Budget::new(GROWTH_BUDGET)),
         });
 
         Arc::new(Self {
@@ -197,9 +200,9 @@ impl Upstream {
         })
     }
 
-    /// Opens a call of another cluster to the exported port `id`. None if that port has no limit.
-    pub(crate) fn admit_remote_call(&self, id: &PortId) -> Result<Option<RemoteCall>, Full> {
-        let admitted = self.receivers.admit(&self.process, id);
+    /// Opens a call of another cluster to the exported port `id`. None if that port has no cap.
+    pub(crate) fn admit_remote_call(&self, id: &PortId, unit: Unit) -> Result<Option<RemoteCall>, Full> {
+        let admitted = self.receivers.admit(&self.process, id, unit);
         admitted.inspect_err(|_| self.moves.on_move())
     }
 

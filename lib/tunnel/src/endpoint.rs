@@ -72,6 +72,8 @@ pub struct EndpointConfig {
     pub reset_after: Duration,
     /// Default: [`Limits::default`].
     pub limits: Limits,
+    /// A budget that other readers of the process use too. Default: the endpoint has its own, of [`Limits::budget`].
+    pub shared_budget: Option<Arc<Budget>>,
     /// Default: metrics that are not exported.
     pub metrics: Metrics,
 }
@@ -89,6 +91,7 @@ impl EndpointConfig {
             profile: LinkProfile::LAN,
             reset_after: RESET_AFTER,
             limits: Limits::default(),
+            shared_budget: None,
             metrics: Metrics::default(),
         }
     }
@@ -393,6 +396,7 @@ impl Inner {
             profile,
             reset_after,
             limits,
+            shared_budget,
             metrics,
         } = config;
         let stop = CancellationToken::new();
@@ -418,7 +422,7 @@ impl Inner {
             quic: sockets
                 .and_then(|sockets| sockets.quic.clone())
                 .map_or_else(OnceLock::new, OnceLock::from),
-            budget: Budget::new(limits.budget),
+            budget: shared_budget.unwrap_or_else(|| Budget::new(limits.budget)),
             supervisors: Arc::default(),
             local_addr: sockets.map(|sockets| sockets.address),
             cut,

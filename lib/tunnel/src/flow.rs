@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
@@ -153,6 +154,12 @@ impl FlowPath {
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.tunnel.is_crowded()
+    }
+
+    /// The shortest round trip of the tunnel.
+    #[must_use]
+    pub fn rtt(&self) -> Duration {
+        self.tunnel.rtt_min()
     }
 
     /// Asks the opener to begin no further request on the flow.

@@ -34,6 +34,13 @@ const INITIAL_DIVISOR: u32 = 64;
 /// One window takes at most this part of the budget.
 const BUDGET_DIVISOR: usize = 16;
 
+/// While less than so many sixteenths of the budget are in use, one backlog can grow to this part of it. Large backlogs stop early, so
+/// that windows stay large. Small ones stop late, so that a busy process still has room for them.
+const BACKLOG_BY_USE: [(usize, usize); 2] = [(6, 8), (14, 256)];
+
+/// The largest backlog in any budget. A window of HTTP/2 must stay below 2 GiB.
+const BACKLOG_MAX: usize = 1 << 30;
+
 /// A window grows if the reader takes it within so many round trips. The repair of a lost packet takes two.
 const GROWTH_ROUND_TRIPS: u32 = 4;
 
@@ -68,6 +75,15 @@ impl Budget {
     #[must_use]
     pub fn open_above(self: &Arc<Self>, floor: u32) -> ReceiveWindow {
         self.window(floor, floor)
+    }
+
+    /// An empty backlog.
+    #[must_use]
+    pub fn backlog(self: &Arc<Self>) -> Backlog {
+        Backlog {
+            budget: Arc::clone(self),
+            size: 0,
+        }
     }
 
     fn window(self: &Arc<Self>, size: u32, floor: u32) -> ReceiveWindow {
@@ -199,6 +215,49 @@ impl Drop for ReceiveWindow {
     }
 }
 
+/// Unread bytes that a reader holds beside its window, so that its other streams can go on. Dropping it frees its part of the budget.
+#[derive(Debug)]
+pub struct Backlog {
+    budget: Arc<Budget>,
+    size: u32,
+}
+
+impl Backlog {
+    /// The bytes that the budget covers.
+    #[must_use]
+    pub fn size(&self) -> u32 {
+        self.size
+    }
+
+    /// Covers `bytes`, or as many as the budget allows.
+    pub fn cover(&mut self, bytes: u32) {
+        let budget = &self.budget;
+        if bytes <= self.size {
+            budget.release(self.size - bytes);
+            self.size = bytes;
+            return;
+        }
+
+        let room = |&(sixteenths, divisor): &(usize, usize)| {
+            let of_all = (budget.limit / 16 * sixteenths).saturating_sub(budget.used());
+            let of_one = (budget.limit / divisor).min(BACKLOG_MAX);
+            of_all.min(of_one.saturating_sub(self.size as usize))
+        };
+        let room = BACKLOG_BY_USE.iter().map(room).max().unwrap_or_default();
+
+        let growth = u32::try_from(room).unwrap_or(u32::MAX).min(bytes - self.size);
+        if budget.reserve(growth) {
+            self.size += growth;
+        }
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.budget.release(self.size);
+    }
+}
+
 /// The sending side of one direction of a flow.
 #[derive(Debug, Default)]
 pub(crate) struct SendCredit {
@@ -294,6 +353,26 @@ mod tests {
 
         open.pop();
         assert!(budget.open().is_some());
+    }
+
+    #[test]
+    fn large_backlogs_leave_room_for_small_ones_and_for_flows() {
+        let budget = Budget::new(512 * MIB);
+        let mut backlogs: Vec<_> = (0..6).map(|_| budget.backlog()).collect();
+        backlogs.iter_mut().for_each(|one| one.cover(u32::MAX));
+
+        let mebibytes: Vec<_> = backlogs.iter().map(|one| one.size() >> 20).collect();
+        assert_eq!(mebibytes, [64, 64, 64, 2, 2, 2]);
+
+        backlogs.extend((0..500).map(|_| budget.backlog()));
+        backlogs.iter_mut().for_each(|one| one.cover(u32::MAX));
+        assert_eq!(budget.used(), 448 * MIB);
+
+        backlogs[0].cover(KIB);
+        assert_eq!(budget.used(), 384 * MIB + KIB as usize);
+
+        drop(backlogs);
+        assert_eq!(budget.used(), 0);
     }
 
     #[test]

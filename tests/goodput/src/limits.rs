@@ -66,20 +66,6 @@ const BASIC: &[Limit] = &[
         points: [5.0, 5.0],
     },
     Limit {
-        name: "below no limit, if the load fits",
-        applies: Scenario::load_fits,
-        measure: Row::cost_of_limit,
-        statistic: Mean,
-        points: [1.0, 1.0],
-    },
-    Limit {
-        name: "below no limit, if the load fits",
-        applies: Scenario::load_fits,
-        measure: Row::cost_of_limit,
-        statistic: Percentile95,
-        points: [3.0, 3.0],
-    },
-    Limit {
         name: "remote, healthy",
         applies: |one| one.failure == Failure::None && !one.calls.fail_anyway(),
         measure: |row| row.product.remote,
@@ -101,13 +87,13 @@ const BASIC: &[Limit] = &[
         points: [5.0, 10.0],
     },
     Limit {
-        name: "loss of an overfull standby's callers",
+        name: "loss of a capped standby's callers",
         applies: |one| {
             is_dead(one) && !one.load_fits() && one.servers != Servers::Shedding && one.standby_load > 0.0
         },
-        measure: |row| row.at_home.standby_goodput - row.product.standby_goodput,
+        measure: |row| row.at_home.standby_goodput - row.capped.standby_goodput,
         statistic: Mean,
-        points: [20.0, 20.0],
+        points: [10.0, 10.0],
     },
 ];
 
@@ -146,13 +132,6 @@ const FEATURES: &[Limit] = &[
         measure: Row::harm,
         statistic: Percentile95,
         points: [2.0, 2.0],
-    },
-    Limit {
-        name: "below no limit, if the load fits",
-        applies: Scenario::load_fits,
-        measure: Row::cost_of_limit,
-        statistic: Percentile95,
-        points: [3.0, 3.0],
     },
     Limit {
         name: "gap: pools and channels at a gateway",

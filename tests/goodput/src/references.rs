@@ -1,4 +1,4 @@
-//! Runs a scenario beside its references: all calls stay at home, follow the best fixed split, or meet no limit.
+//! Runs a scenario beside its references: all calls stay at home, follow the best fixed split, or meet a stated cap.
 
 use std::num::NonZero;
 use std::ops::Range;
@@ -20,8 +20,8 @@ pub struct Row {
     pub scenario: Scenario,
     pub product: Score,
     pub at_home: Score,
-    /// The product without the limit at the receiver.
-    pub unlimited: Score,
+    /// The product with the advised cap in each cluster.
+    pub capped: Score,
     /// The goodput of the best fixed split, in percent.
     pub best_split: f64,
 }
@@ -56,7 +56,7 @@ impl Row {
         let score = |placement| Score::of(&scenario, &simulate(&scenario, &calls, placement));
         let product = score(Placement::Product);
         let at_home = score(Placement::Fixed(&[1.0]));
-        let unlimited = score(Placement::Unlimited);
+        let capped = score(Placement::Capped);
 
         let best_split = match scenario.failure {
             Failure::None | Failure::Drain(_) => at_home.goodput,
@@ -66,7 +66,7 @@ impl Row {
             scenario,
             product,
             at_home,
-            unlimited,
+            capped,
             best_split,
         }
     }
@@ -74,11 +74,6 @@ impl Row {
     /// The points by which the product is below the best split.
     pub fn gap(&self) -> f64 {
         self.best_split - self.product.goodput
-    }
-
-    /// The points that the limit at the receiver costs.
-    pub fn cost_of_limit(&self) -> f64 {
-        (self.unlimited.goodput - self.product.goodput).max(0.0)
     }
 
     /// The points by which it is below staying at home.

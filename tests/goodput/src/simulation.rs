@@ -31,8 +31,8 @@ const ERROR_TIME: f64 = 0.002;
 pub enum Placement<'p> {
     /// Tombolo does.
     Product,
-    /// Tombolo does, but no cluster limits the calls of the others.
-    Unlimited,
+    /// Tombolo does, and each cluster states the cap that the manual advises.
+    Capped,
     /// Each cluster gets its share from the first moment of the failure to its last. The pod is random, as with kube-proxy.
     Fixed(&'p [f64]),
 }
@@ -87,7 +87,7 @@ struct Try {
     result: CallResult,
 }
 
-/// What the limit of its cluster has done with a try.
+/// What the cap of its cluster has done with a try.
 #[derive(Clone, Copy)]
 enum Passage {
     Uncounted,
@@ -101,7 +101,7 @@ pub fn simulate(scenario: &Scenario, calls: &[Call], placement: Placement<'_>) -
     let mut simulation = Simulation::new(scenario, placement);
     let end = match placement {
         Placement::Product => f64::INFINITY,
-        Placement::Unlimited | Placement::Fixed(_) => scenario.scored_until(),
+        Placement::Capped | Placement::Fixed(_) => scenario.scored_until(),
     };
 
     let mut changes = scenario.changes().into_iter().peekable();
@@ -140,7 +140,7 @@ impl<'s> Simulation<'s> {
             rng: SmallRng::seed_from_u64(scenario.seed),
             pods: clusters.clone().map(|_| Pods::default()).collect(),
             limits: (scenario.pods.iter())
-                .map(|pods| Limits::new(scenario.receivers, *pods))
+                .map(|pods| Limits::new(scenario, *pods))
                 .collect(),
             views: clusters
                 .filter(|_| has_proxies)
@@ -226,7 +226,7 @@ impl<'s> Simulation<'s> {
         let view = &mut self.views[call.origin];
         view.advance(self.scenario, time);
 
-        let is_limited = self.placement == Placement::Product && self.scenario.clients.way != Way::Database;
+        let is_limited = self.placement == Placement::Capped && self.scenario.clients.way != Way::Database;
         let mut refusals = Refusals::default();
         let mut refused = None;
 
@@ -347,14 +347,7 @@ impl<'s> Simulation<'s> {
             self.proxies[proxy].finish(pod, result, now);
         }
         if let Passage::Ticket(remote) = passage {
-            // A client's leaving reaches the receiver as late as its call did.
-            let way = if result.end == CallEnd::Abandoned {
-                0.0
-            } else {
-                self.round_trip(call, pod)
-            };
-            let wait = result.wait.saturating_sub(Duration::from_secs_f64(way));
-            self.limits[pod.cluster].finish(remote, CallResult { wait, ..result }, now);
+            self.limits[pod.cluster].finish(remote, now);
         }
 
         let may_retry = self.scenario.clients.policy == Policy::Retries && call.origin == HOME && !is_refused;

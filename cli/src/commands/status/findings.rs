@@ -274,6 +274,7 @@ fn shares_a_root(brokers: Option<&tombolo_wire::v1::TrustBundle>, agent: &[Vec<u
 
 fn service_findings(view: &View) -> Vec<Finding> {
     let mut findings = services::unserved_exports(&view.records, None);
+    findings.extend(super::standbys::small_standbys(&view.records));
     findings.extend(services::ineffective_annotations(&view.records, None));
     for observed in &view.observed {
         let cluster = observed.cluster.as_str();

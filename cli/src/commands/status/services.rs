@@ -239,7 +239,7 @@ pub(crate) fn unused_manifests(observed: &ObservedCluster) -> Vec<Finding> {
 }
 
 /// The first findings, and the number of all others.
-fn limited(mut findings: Vec<Finding>, advice: &str) -> Vec<Finding> {
+pub(super) fn limited(mut findings: Vec<Finding>, advice: &str) -> Vec<Finding> {
     // Problems first. The sort is stable.
     findings.sort_by_key(|finding| finding.severity);
     let rest = findings.split_off(findings.len().min(FINDINGS_MAX));

@@ -5,7 +5,7 @@
 //!
 //! 1. A call goes to its planned cluster if it fits into the window there, else to the best other one, else it stays.
 //! 2. A planned cluster has no window until its success rate is clearly below another's. Then failures shrink its window, and
-//!    answers open it again. A standby has no window, because [it limits its calls itself](super::receiver).
+//!    answers open it again. A standby has no window, because [it can cap its calls itself](super::receiver).
 //! 3. While a planned cluster fails calls or has a window, up to 3 % of its calls probe a random pod of any cluster. Probes
 //!    reach no later priority than moved calls would.
 //! 4. A cluster is *dead* from ten failures in a row until its next answer. Only probes move to it. If it is planned and worse, it

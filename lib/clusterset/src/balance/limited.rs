@@ -1,40 +1,23 @@
-//! Which exported ports have a [limit for the calls of other clusters](super::receiver), and the part of it that one gateway has.
+//! The part of an export's [cap for the calls of other clusters](super::receiver) that one gateway enforces.
 
 use crate::model::endpoint::Readiness;
 use crate::model::export::ServicePort;
-use crate::model::policy::{adaptive_choice, balances_requests};
-use crate::model::remote_calls::RemoteCalls;
-use crate::model::snapshot::{Import, LocalExport, Snapshot};
+use crate::model::snapshot::{LocalExport, Snapshot};
 
-/// What the agent tells the proxies about an export that has `stated` this. The adaptive limit needs a service whose calls fail
-/// over by their results. Sidecars do not know its `import`.
-#[must_use]
-pub fn effective(stated: RemoteCalls, import: Option<&Import>) -> RemoteCalls {
-    let fails_over =
-        |import: &Import| import.clusters.len() > 1 && adaptive_choice(&import.spec) != Some(false);
-
-    if stated == RemoteCalls::Adaptive && !import.is_some_and(fails_over) {
-        return RemoteCalls::Unlimited;
-    }
-    stated
-}
-
-/// Whether the calls of other clusters to `port` count against a limit.
-#[must_use]
-pub fn is_limited(export: &LocalExport, port: &ServicePort) -> bool {
-    match export.remote_calls {
-        // The agent has seen several exporters.
-        RemoteCalls::Adaptive => balances_requests(&export.spec, port, usize::MAX),
-        RemoteCalls::Unlimited => false,
-        RemoteCalls::Capped { .. } => true,
-    }
+/// What counts as a call against a cap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unit {
+    /// A request of HTTP or gRPC counts until its response begins.
+    Request,
+    /// A connection of another protocol counts until it ends.
+    Connection,
 }
 
 /// The ready pods of `port`, divided by the gateways of this cluster. For example, six pods and two gateways give 3.
 ///
-/// Pods with a sidecar limit their requests themselves, so they count only if there are no others.
+/// Pods with a sidecar limit their requests themselves. So for requests, they count only if there are no others.
 #[must_use]
-pub fn pods_of_gateway(snapshot: &Snapshot, export: &LocalExport, port: &ServicePort) -> f64 {
+pub fn pods_of_gateway(snapshot: &Snapshot, export: &LocalExport, port: &ServicePort, unit: Unit) -> f64 {
     // A pod of a dual-stack Service has an endpoint in each family.
     let family = export.spec.ip_families.first();
     let slices = export.slices.iter();
@@ -49,7 +32,11 @@ pub fn pods_of_gateway(snapshot: &Snapshot, export: &LocalExport, port: &Service
         }
     }
 
-    let pods = if plain > 0 { plain } else { ready.max(1) };
+    let pods = if unit == Unit::Request && plain > 0 {
+        plain
+    } else {
+        ready.max(1)
+    };
     f64::from(pods) / gateways(snapshot) as f64
 }
 
@@ -66,37 +53,16 @@ fn gateways(snapshot: &Snapshot) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::fixtures::{World, endpoint, id};
-    use crate::model::policy::ADAPTIVE_ANNOTATION;
+    use crate::mesh::SIDECAR_LABEL;
+    use crate::model::remote_calls::RemoteCalls;
 
     fn world() -> World {
         let pods = (1..=6).map(|number| endpoint(&format!("10.0.0.{number}"), ""));
         World::new().member("far", "us").serves("home", pods.collect())
-    }
-
-    #[test]
-    fn the_default_needs_calls_that_fail_over() {
-        let cap = RemoteCalls::Capped { milli_per_pod: 1 };
-        let alone = world().import;
-        let mut shared = world().serves("far", vec![endpoint("10.1.0.1", "")]).import;
-
-        assert_eq!(effective(cap, Some(&alone)), cap);
-        assert_eq!(
-            effective(RemoteCalls::Adaptive, Some(&alone)),
-            RemoteCalls::Unlimited
-        );
-        assert_eq!(
-            effective(RemoteCalls::Adaptive, Some(&shared)),
-            RemoteCalls::Adaptive
-        );
-
-        let annotations = &mut shared.spec.annotations;
-        annotations.insert(ADAPTIVE_ANNOTATION.to_owned(), "false".to_owned());
-        assert_eq!(
-            effective(RemoteCalls::Adaptive, Some(&shared)),
-            RemoteCalls::Unlimited
-        );
     }
 
     #[test]
@@ -109,7 +75,7 @@ mod tests {
             spec: import.spec.clone(),
             slices: import.clusters[&id("home")].slices.clone(),
             granted: None,
-            remote_calls: RemoteCalls::Adaptive,
+            remote_calls: RemoteCalls::Unlimited,
         };
         export.slices[0].endpoints[0].readiness = Readiness::NotReady;
 
@@ -122,6 +88,15 @@ mod tests {
         let own = snapshot.clusters.get_mut(&id("home")).unwrap();
         own.network_gateways = addresses.map(|one| one.parse().unwrap()).into();
 
-        assert_eq!(pods_of_gateway(&snapshot, &export, &import.spec.ports[0]), 2.5);
+        let pods = |export: &LocalExport| {
+            [Unit::Request, Unit::Connection]
+                .map(|unit| pods_of_gateway(&snapshot, export, &import.spec.ports[0], unit))
+        };
+        assert_eq!(pods(&export), [2.5, 2.5]);
+
+        for endpoint in &mut export.slices[0].endpoints[2..] {
+            Arc::make_mut(&mut endpoint.labels).insert(SIDECAR_LABEL.to_owned(), "0.8.0".to_owned());
+        }
+        assert_eq!(pods(&export), [0.5, 2.5], "four of the five have a sidecar");
     }
 }

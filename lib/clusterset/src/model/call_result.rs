@@ -5,8 +5,7 @@
 
 use std::time::Duration;
 
-/// gRPC's codes for a call whose time is over, and for a server that cannot take a call.
-const GRPC_DEADLINE_EXCEEDED: u8 = 4;
+/// gRPC's code for a server that cannot take a call.
 const GRPC_UNAVAILABLE: u8 = 14;
 
 /// How a call has ended, and when.
@@ -75,16 +74,6 @@ impl CallEnd {
             self.class(),
             CallClass::Success | CallClass::Failure | CallClass::Silence
         )
-    }
-
-    /// Whether the client, a proxy or the server has stopped waiting. A cancellation looks the same as a deadline.
-    #[must_use]
-    pub fn is_timeout(self) -> bool {
-        match self {
-            Self::Answered { status, grpc } => status == 504 || grpc == Some(GRPC_DEADLINE_EXCEEDED),
-            Self::TimedOut | Self::Abandoned => true,
-            Self::Broken => false,
-        }
     }
 
     /// Whether this is a failure that no request causes by itself: 502 to 504, `UNAVAILABLE`, a reset or a timeout.

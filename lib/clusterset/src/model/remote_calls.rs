@@ -8,11 +8,8 @@ use crate::model::name::excerpt;
 /// The annotation of a ServiceExport that sets its [`RemoteCalls`]. It holds only for the cluster of that export.
 pub const REMOTE_CALLS_ANNOTATION: &str = "tombolo.io/remote-calls-per-pod";
 
-/// The value that turns the limit off.
+/// The value that states the default.
 const UNLIMITED: &str = "unlimited";
-
-/// The name of the default. The annotation does not take it.
-pub const ADAPTIVE: &str = "adaptive";
 
 /// The smallest cap above zero, and the largest. A pod's sidecar accepts fewer connections than that.
 const CAP_MIN: f64 = 0.001;
@@ -21,10 +18,8 @@ const CAP_MAX: f64 = 100_000.0;
 /// The limit for the open calls of other clusters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum RemoteCalls {
-    /// There is no limit until the pods collapse under their calls.
+    /// There is no limit.
     #[default]
-    Adaptive,
-    /// There is never a limit.
     Unlimited,
     /// The export states a cap.
     Capped {
@@ -46,17 +41,24 @@ impl RemoteCalls {
     pub fn cap_per_pod(self) -> Option<f64> {
         match self {
             Self::Capped { milli_per_pod } => Some(f64::from(milli_per_pod) / 1000.0),
-            Self::Adaptive | Self::Unlimited => None,
+            Self::Unlimited => None,
         }
     }
+}
+
+/// What to do about a `standby` that may get more calls than it can serve.
+#[must_use]
+pub fn cap_advice(standby: &impl fmt::Display) -> String {
+    format!(
+        "if {standby} is overloaded, add pods there, or set `{REMOTE_CALLS_ANNOTATION}` of its ServiceExport to two thirds of a pod's workers"
+    )
 }
 
 impl fmt::Display for RemoteCalls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.cap_per_pod() {
             Some(cap) => cap.fmt(f),
-            None if *self == Self::Unlimited => f.pad(UNLIMITED),
-            None => f.pad(ADAPTIVE),
+            None => f.pad(UNLIMITED),
         }
     }
 }

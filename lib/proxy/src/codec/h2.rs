@@ -1,7 +1,10 @@
 //! HTTP/2 (RFC 9113): conversions between its heads and ours.
 
 pub(crate) mod body;
+pub(crate) mod budgeted;
+mod frames;
 pub(crate) mod growth;
+pub(crate) mod keepalive;
 pub(crate) mod settings;
 pub(crate) mod small_frames;
 pub(crate) mod windows;

@@ -1,9 +1,8 @@
-//! Applies the [limit for the calls of other clusters](crate::receivers) to the flows from tunnels.
+//! Applies the [cap for the calls of other clusters](crate::receivers) to the flows from tunnels. Without a cap, they pass as bytes.
 //!
-//! - A pod with a sidecar limits its requests itself.
-//! - For other pods, the gateway reads the requests, if their caller reads them too or the export states a cap. Each flow keeps one
-//!   connection to one pod, as it would with bytes.
-//! - Flows of other protocols count as calls, and only against a stated cap.
+//! - Requests count until their response begins. A pod's sidecar counts them itself, and for other pods the gateway reads them. Each
+//!   flow keeps one connection to one pod, as it would with bytes.
+//! - A flow of another protocol counts as one call.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tombolo_clusterset::Snapshot;
-use tombolo_clusterset::balance::limited::is_limited;
+use tombolo_clusterset::balance::limited::Unit;
 use tombolo_clusterset::mesh::edges::Security;
 use tombolo_clusterset::model::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::model::endpoint::Protocol;
@@ -20,24 +19,26 @@ use tombolo_observability::call::{Direction, Labels};
 use tombolo_tunnel::{FlowPath, Handling, IncomingFlow, Payload, when_woken};
 
 use super::requests::IDLE_GRACE;
-use super::{Opened, valid_requests};
+use super::routing::{ByteFlow, valid_requests};
 use crate::callee::PortId;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
 use crate::flow::Client;
 use crate::flow::detect::{self, Protocol as Spoken};
 use crate::http::{self, Downstream, Exchange, Handler, HttpTarget, NextStep, Role, Session};
+use crate::receivers::RemoteCall;
 use crate::telemetry::{Bytes, End, FlowError, FlowRecord, Record};
 use crate::upstream::endpoints::Endpoint;
 use crate::upstream::port::Port;
 use crate::upstream::{BackendConnection, Route, Upstream};
 
-/// What counts against the limit of a port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum CountingUnit {
-    Nothing,
-    Connections,
-    Requests,
+/// A flow from a tunnel, once its way is known.
+#[derive(Debug)]
+pub(super) enum Opened {
+    /// Its bytes pass unread. It may count against a cap.
+    Bytes(ByteFlow, Option<RemoteCall>),
+    /// Its requests count against a cap.
+    Requests(Box<ReadFlow>),
 }
 
 /// A flow whose requests the gateway reads, with the connection to its pod.
@@ -57,28 +58,55 @@ struct RequestHandler {
     bytes: Bytes,
 }
 
-/// What counts of a flow with `payload` to the exported port `id`.
-pub(super) fn counted(snapshot: &Snapshot, id: &PortId, payload: Payload) -> CountingUnit {
-    let limited = id
-        .find_export(snapshot)
-        .filter(|(export, port)| is_limited(export, port));
-    let Some((export, port)) = limited.filter(|_| id.protocol == Protocol::Tcp) else {
-        return CountingUnit::Nothing;
+/// What counts of a flow with `payload` to the exported port `id`. None if that port has no cap.
+pub(super) fn unit(snapshot: &Snapshot, id: &PortId, payload: Payload) -> Option<Unit> {
+    let (export, port) = id.find_export(snapshot)?;
+    if export.remote_calls.cap_per_pod().is_none() || id.protocol != Protocol::Tcp {
+        return None;
+    }
+
+    // The idle connections of a pool are no load.
+    let has_requests = payload != Payload::Bytes || app_protocol(port) == AppProtocol::Http;
+    Some(if has_requests {
+        Unit::Request
+    } else {
+        Unit::Connection
+    })
+}
+
+/// Opens a flow to the exported port `id`, and counts it if the port has a cap.
+pub(super) async fn open(
+    upstream: &Arc<Upstream>,
+    flow: Box<IncomingFlow>,
+    id: &PortId,
+    route: Box<Route>,
+) -> Result<Opened, FlowError> {
+    let snapshot = upstream.process.snapshots.current();
+    let counted = match snapshot.and_then(|snapshot| unit(&snapshot, id, route.payload)) {
+        Some(Unit::Request) => return open_for_requests(upstream, flow, id, route).await,
+        Some(Unit::Connection) => upstream.admit_remote_call(id, Unit::Connection),
+        None => Ok(None),
     };
 
-    match payload {
-        Payload::Http1 | Payload::Http2 => CountingUnit::Requests,
-        Payload::Bytes if export.remote_calls.cap_per_pod().is_none() => CountingUnit::Nothing,
-        // The idle connections of a pool are no load.
-        Payload::Bytes if app_protocol(port) == AppProtocol::Http => CountingUnit::Requests,
-        Payload::Bytes => CountingUnit::Connections,
+    let client = Client::Tunnel(flow);
+    match counted {
+        Ok(call) => Ok(Opened::Bytes(
+            ByteFlow {
+                client,
+                route,
+                connected: None,
+            },
+            call,
+        )),
+        Err(full) => Err(client.refuse(full.into()).await),
     }
 }
 
-/// Connects a flow whose requests count, and finds out whether the gateway must read them.
-pub(super) async fn open(
+/// Connects a flow that should carry requests, and finds out whether the gateway must read them.
+async fn open_for_requests(
     upstream: &Arc<Upstream>,
     mut flow: Box<IncomingFlow>,
+    id: &PortId,
     route: Box<Route>,
 ) -> Result<Opened, FlowError> {
     let connected = tokio::select! {
@@ -88,10 +116,15 @@ pub(super) async fn open(
     let mut connected = match connected {
         Ok(connected) if connected.attempt.security() == Security::Plain => connected,
         Ok(connected) => {
+            let client = Client::Tunnel(flow);
+            let connected = Some(Box::new(connected));
             return Ok(Opened::Bytes(
-                Client::Tunnel(flow),
-                route,
-                Some(Box::new(connected)),
+                ByteFlow {
+                    client,
+                    route,
+                    connected,
+                },
+                None,
             ));
         }
         Err(error) => return Err(Client::Tunnel(flow).refuse(error).await),
@@ -119,15 +152,27 @@ pub(super) async fn open(
     };
 
     Ok(match spoken {
-        Spoken::Http(version) => Opened::ReadFlow(Box::new(ReadFlow {
+        Spoken::Http(version) => Opened::Requests(Box::new(ReadFlow {
             stream,
             version,
             path,
             connected,
         })),
         _ => {
+            // TLS hides its requests, so its connection counts.
+            let call = upstream.admit_remote_call(id, Unit::Connection)?;
             connected.backend = connected.backend.gated(&path);
-            Opened::Bytes(Client::Connection(stream), route, Some(Box::new(connected)))
+
+            let client = Client::Connection(stream);
+            let connected = Some(Box::new(connected));
+            Opened::Bytes(
+                ByteFlow {
+                    client,
+                    route,
+                    connected,
+                },
+                call,
+            )
         }
     })
 }
@@ -209,7 +254,7 @@ impl Handler for RequestHandler {
         let mut record = Record::begin(&upstream.telemetry, labels, *client, self.id.port);
         record.note_request(&exchange.head);
 
-        record.remote_call = match upstream.admit_remote_call(&self.id) {
+        exchange.remote_call = match upstream.admit_remote_call(&self.id, Unit::Request) {
             Ok(call) => call,
             Err(full) => return exchange.refuse_at_limit(&full, &mut record).await,
         };

@@ -22,8 +22,8 @@ use tombolo_observability::call::{Cause, Labels};
 use tombolo_tunnel::when_woken;
 
 use super::endpoint_rules::{EndpointRules, FlowCaller, Parties};
-use super::has_detour;
 use super::network_rules::Arrival;
+use super::routing::has_detour;
 use crate::callee::PortId;
 use crate::changes::Subscription;
 use crate::codec::Version;

@@ -1,6 +1,5 @@
 //! What belongs to the connection of one client, and ends with it.
 
-use std::fmt::Debug;
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -11,19 +10,17 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tombolo_tunnel::FlowPath;
 
+use super::busy_servers::BusyServers;
+use super::role::{Public, Role};
 use crate::codec::Version;
-use crate::codec::gzip::Compressor;
-use crate::codec::h2::settings::{GATEWAY_WINDOW_OF_STREAM, STREAMS_MAX, WINDOW_OF_STREAM};
-use crate::codec::h2::windows::WindowBudget;
+use crate::codec::h2::keepalive::Servers;
+use crate::codec::h2::settings::STREAMS_MAX;
 use crate::keyed_semaphore::{KeyedSemaphore, Permit};
-use crate::telemetry::FlowError;
 use crate::upstream::connection::{Http1, Http2Options};
 use crate::upstream::endpoints::Endpoint;
 use crate::upstream::pool::{Owner, Pool};
-use crate::upstream::private_pools::PrivatePools;
-use crate::upstream::{Attempt, Backend, BackendConnection, Route, Upstream};
+use crate::upstream::{Attempt, Backend, Upstream};
 
 /// Maximum number of backend connections that are pinned to one client. It needs one for each backend at
 /// which it has logged in.
@@ -48,7 +45,8 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) struct Downstream {
     pub(crate) owner: Owner,
-    pub(crate) role: Role,
+    pub(super) role: Role,
+    pub(super) busy_servers: BusyServers,
     /// The client of a gateway learns its first server's limit of streams. So it waits or opens another connection, as it would
     /// without a gateway.
     pub(crate) streams_max: AtomicU32,
@@ -65,49 +63,6 @@ pub(crate) struct Downstream {
     offered: Mutex<Option<Box<(Backend, Instant)>>>,
 }
 
-/// What this process is for the client.
-#[derive(Debug)]
-pub(crate) enum Role {
-    /// The client's own sidecar.
-    Outbound,
-    /// The sidecar of the server. The connections to this application belong to the client alone, and end with its own.
-    Inbound(Arc<Endpoint>),
-    /// The gateway of a server without a sidecar. It treats this pod as [`Self::Inbound`] treats its application. The pod gets
-    /// bytes only under the promises of the client's flow.
-    Receiver(Arc<Endpoint>, FlowPath),
-    /// The gateway of a client without a sidecar.
-    Gateway(Box<GatewayClient>),
-    /// The edge. The client can be anyone, so it gets less time and memory.
-    Edge(Public),
-}
-
-/// How a client of the edge is treated.
-#[derive(Debug, Clone)]
-pub(crate) struct Public {
-    /// For so long, the client may accept no data.
-    pub(crate) stall_max: Duration,
-    pub(crate) compressor: Option<Compressor>,
-    pub(crate) windows: WindowBudget,
-    /// Whether the peer is a trusted proxy, such as a cloud's load balancer.
-    pub(crate) is_proxy: bool,
-}
-
-/// How a client of a gateway is treated. It shares no backend connection.
-#[derive(Debug)]
-pub(crate) struct GatewayClient {
-    pub(crate) dialler: Arc<dyn Dialler>,
-    pub(crate) pools: PrivatePools,
-    /// Each HTTP/2 connection refers to it. When the last one loses its server, the client gets GOAWAY. A gRPC
-    /// channel then waits for a server, as it does without a gateway.
-    connections: Arc<()>,
-}
-
-/// Opens the backend connections of one client.
-pub(crate) trait Dialler: Send + Sync + Debug {
-    /// The attempt of the result may leave the choice of the endpoint to its cluster.
-    fn connect(self: Arc<Self>, route: Route) -> BoxFuture<'static, Result<BackendConnection, FlowError>>;
-}
-
 /// An HTTP/1 connection that no other client may use: one to the application, or one with a login.
 #[derive(Debug)]
 pub(crate) struct PinnedConnection {
@@ -117,13 +72,14 @@ pub(crate) struct PinnedConnection {
     pub(crate) ends_client: bool,
 }
 
-impl GatewayClient {
-    pub(crate) fn new(dialler: Arc<dyn Dialler>) -> Box<Self> {
-        Box::new(Self {
-            dialler,
-            pools: PrivatePools::default(),
-            connections: Arc::default(),
-        })
+impl Servers for Arc<Downstream> {
+    fn are_busy(&self) -> bool {
+        !self.busy_servers.is_empty()
+    }
+
+    fn probe(&self) -> BoxFuture<'static, ()> {
+        let downstream = Arc::clone(self);
+        Box::pin(async move { downstream.busy_servers.answered().await })
     }
 }
 
@@ -132,6 +88,7 @@ impl Downstream {
         Arc::new(Self {
             owner: Owner::default(),
             role,
+            busy_servers: BusyServers::default(),
             streams_max: AtomicU32::new(STREAMS_MAX),
             dials: KeyedSemaphore::new(1),
             dialled: AtomicU32::new(0),
@@ -145,45 +102,30 @@ impl Downstream {
 
     /// Set for a client of the edge.
     pub(crate) fn public(&self) -> Option<&Public> {
-        match &self.role {
-            Role::Edge(public) => Some(public),
-            _ => None,
-        }
+        self.role.public()
     }
 
-    pub(crate) fn is_inbound(&self) -> bool {
-        matches!(self.role, Role::Inbound(_) | Role::Receiver(..))
+    pub(super) fn is_inbound(&self) -> bool {
+        self.role.application().is_some()
     }
 
     /// Calls `work` with the pool in which this client keeps its connections to `endpoint`.
     pub(crate) fn with_pool<T>(&self, endpoint: &Arc<Endpoint>, work: impl FnOnce(&Pool) -> T) -> T {
-        match &self.role {
-            Role::Gateway(gateway) => work(&gateway.pools.find_or_add(endpoint)),
-            _ => work(&endpoint.pool),
+        match self.role.gateway() {
+            Some(gateway) => work(&gateway.pools.find_or_add(endpoint)),
+            None => work(&endpoint.pool),
         }
     }
 
     /// The options of a new HTTP/2 connection to a backend.
     pub(crate) fn backend_options(&self) -> Http2Options {
-        let (follows_server, siblings) = match &self.role {
-            Role::Gateway(gateway) => (true, Some(Arc::clone(&gateway.connections))),
-            Role::Inbound(_) | Role::Receiver(..) => (true, None),
-            Role::Outbound | Role::Edge(_) => (false, None),
-        };
+        let role = &self.role;
 
         Http2Options {
-            window: self.window(),
-            going_away: follows_server.then(|| Arc::clone(&self.going_away)),
-            siblings,
+            window: role.response_window(),
+            going_away: role.follows_server().then(|| Arc::clone(&self.going_away)),
+            siblings: role.gateway().map(|gateway| Arc::clone(&gateway.connections)),
             growth: None,
-        }
-    }
-
-    /// The first flow control window of each HTTP/2 response, and of the requests of a near client.
-    pub(crate) fn window(&self) -> u32 {
-        match self.role {
-            Role::Gateway(_) | Role::Receiver(..) => GATEWAY_WINDOW_OF_STREAM,
-            _ => WINDOW_OF_STREAM,
         }
     }
 
@@ -201,12 +143,12 @@ impl Downstream {
     /// such a dial has ended meanwhile. If it has failed, the waiting requests all dial at once, so that they
     /// do not fail one after the other. The client of a gateway takes turns for a whole cluster, where it keeps one pod.
     pub(crate) async fn turn_to_dial(&self, endpoint: &Endpoint) -> Option<Permit<Attempt>> {
-        let way = match self.role {
-            Role::Gateway(_) => Attempt::Cluster {
+        let way = match self.role.gateway() {
+            Some(_) => Attempt::Cluster {
                 cluster: endpoint.labels.cluster.clone(),
                 endpoint: None,
             },
-            _ => endpoint.attempt.clone(),
+            None => endpoint.attempt.clone(),
         };
 
         let before = self.dialled.load(Ordering::Relaxed);

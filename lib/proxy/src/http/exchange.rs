@@ -7,8 +7,11 @@ mod failure;
 mod fault;
 mod feedback;
 mod lease;
+mod notice;
 mod progress;
 mod retries;
+mod transfer;
+mod try_limits;
 mod upload;
 
 use std::future::pending;
@@ -21,19 +24,20 @@ use futures_util::FutureExt;
 use tombolo_observability::call::Cause;
 use tombolo_tunnel::FlowPath;
 
-use self::attempt::Try;
-use self::failure::{Event, FULL, Failure, LOST_HEADER, TryError, UNANSWERED_HEADER, UNPROCESSED_HEADER};
+use self::failure::{Event, FULL, Failure, TryError, UNPROCESSED_HEADER};
+use self::notice::{Client, Notice, Proxy};
 use self::retries::{Retries, Tries};
+use self::try_limits::Try;
 use super::answer::{self, LocalResponse};
 use super::boxed;
-use super::downstream::{PinnedConnection, Role, Session};
+use super::downstream::{PinnedConnection, Session};
 use super::replay::{KEPT_MAX, ReadCount, Replay};
 use super::reply::Reply;
 use super::target::{HttpTarget, limit};
 use crate::codec::body::Body;
 use crate::codec::message::{Frame, RequestHead};
 use crate::codec::{Version, translate};
-use crate::receivers::Full;
+use crate::receivers::{Full, RemoteCall};
 use crate::telemetry::Record;
 use crate::upstream::Placement;
 use crate::upstream::connection::{Connection, Http1};
@@ -76,6 +80,8 @@ pub(crate) struct Exchange<'e> {
     pub(crate) head: RequestHead,
     pub(crate) body: Body<'e>,
     pub(crate) reply: Reply<'e>,
+    /// Counts a request of another cluster against the cap of its port, until the response begins.
+    pub(crate) remote_call: Option<RemoteCall>,
 }
 
 impl Exchange<'_> {
@@ -109,6 +115,7 @@ impl Exchange<'_> {
             .send_with_retries(session, target, &permit, &read, record, mirror)
             .await;
         record.measured.request_bytes = read.bytes();
+        self.remote_call = None;
 
         match tried {
             Ok(after) => Ok(after),
@@ -171,8 +178,7 @@ impl Exchange<'_> {
         gone(&mut self.body, &mut self.reply).await
     }
 
-    /// Tells the client that there is no response. A caller without a sidecar sees what it would see without
-    /// this proxy, so that it can repeat the request by its own rules.
+    /// Tells the client that there is no response.
     async fn fail(
         &mut self,
         session: &Session,
@@ -195,44 +201,24 @@ impl Exchange<'_> {
             });
         }
 
-        let is_transparent = session.downstream.is_inbound() && !record.is_from_sidecar();
-        let is_at_gateway = matches!(session.downstream.role, Role::Gateway(_));
-        match (failure.event, &mut self.reply) {
-            (None, Reply::Http1 { .. }) if is_at_gateway && failure.status >= 500 => {
+        let proxy = Proxy::of(&session.downstream.role, record.is_from_sidecar());
+        let client = Client::of(&self.reply, session.downstream.is_new());
+        match notice::of(&failure, proxy, client) {
+            Notice::Answer { header } => {
+                if let Some(header) = header {
+                    answer.head.headers.set(header, "1");
+                }
+                return self.answer(answer, record).await;
+            }
+            Notice::ResetConnection => {
                 record.answered_here(&mut answer.head, answer.cause, &[]);
                 return Err(io::Error::other(failure.reason));
             }
-            (Some(Event::Close | Event::IdleClose), Reply::Http1 { .. }) if is_at_gateway => {}
-            // The client may repeat the request. Its new connection fails until a server is there.
-            (None, Reply::Http2(respond, _)) if is_at_gateway && failure.status == 503 => {
+            Notice::CloseConnection => {}
+            Notice::ResetStream(code) => self.reply.reset(code),
+            Notice::GoAway => {
                 session.downstream.retire();
-                respond.send_reset(h2::Reason::REFUSED_STREAM);
-            }
-            (Some(Event::Unprocessed), Reply::Http2(respond, _)) => {
-                respond.send_reset(h2::Reason::REFUSED_STREAM)
-            }
-            (Some(Event::Reset(code)), Reply::Http2(respond, _)) => respond.send_reset(code),
-            (Some(Event::Refusal), Reply::Http2(respond, _)) if is_transparent => {
-                session.downstream.going_away.notify_one();
-                respond.send_reset(h2::Reason::REFUSED_STREAM);
-            }
-            (Some(Event::Refusal | Event::Close | Event::IdleClose), Reply::Http1 { .. })
-                if is_transparent => {}
-            // Clients expect this of a connection that they have used before. Many repeat the request then.
-            (Some(Event::IdleClose), Reply::Http1 { .. }) if !session.downstream.is_new() => {}
-            (event, _) => {
-                if event == Some(Event::Refusal) {
-                    answer.head.headers.set(UNPROCESSED_HEADER, "1");
-                }
-                if matches!(event, Some(Event::Close | Event::IdleClose))
-                    && matches!(session.downstream.role, Role::Receiver(..))
-                {
-                    answer.head.headers.set(LOST_HEADER, "1");
-                }
-                if record.is_from_sidecar() && !failure.is_unprocessed() {
-                    answer.head.headers.set(UNANSWERED_HEADER, "1");
-                }
-                return self.answer(answer, record).await;
+                self.reply.reset(h2::Reason::REFUSED_STREAM);
             }
         }
 

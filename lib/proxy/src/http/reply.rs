@@ -106,6 +106,13 @@ impl Reply<'_> {
         }
     }
 
+    /// Resets the stream of an HTTP/2 client.
+    pub(crate) fn reset(&mut self, code: h2::Reason) {
+        if let Self::Http2(respond, _) = self {
+            respond.send_reset(code);
+        }
+    }
+
     /// Whether the client can tell the end of the response from the end of the connection.
     pub(crate) fn shows_truncation(&self, head: &ResponseHead) -> bool {
         !matches!(self, Self::Http1 { connection, .. } if connection.is_old && head.length == Length::Unknown)

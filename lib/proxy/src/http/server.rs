@@ -5,19 +5,17 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
-use tombolo_daemon::connection_limit::source_of;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Gathered, when_woken};
 
-use super::downstream::{Role, Session};
+use super::downstream::Session;
 use super::exchange::{Exchange, NextStep, Tunnel, settle};
 use super::reply::Reply;
+use super::uploads::Uploads;
 use super::{answer, boxed, upgrade};
 use crate::codec::Version;
 use crate::codec::body::Body;
@@ -25,10 +23,11 @@ use crate::codec::h1::body::BodyDecoder;
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
 use crate::codec::h1::head::{Connection, Malformed};
 use crate::codec::h2::body::Receiver;
-use crate::codec::h2::small_frames::{BatchReader, Bodies};
-use crate::codec::h2::windows::{Sizes, Windows};
-use crate::codec::h2::{self as convert, of_h2, settings};
+use crate::codec::h2::keepalive::KeepaliveFilter;
+use crate::codec::h2::small_frames::BatchReader;
+use crate::codec::h2::{self as convert, of_h2};
 use crate::codec::message::RequestHead;
+use crate::stream::Layer;
 use crate::telemetry::End;
 
 /// How long a connection may wait for a request. Clients with connection pools close them earlier.
@@ -160,6 +159,7 @@ async fn serve_request(
         head,
         body: Body::Http1 { reader, remaining },
         reply: Reply::Http1 { writer, connection },
+        remote_call: None,
     };
 
     Ok(match handler.serve(&mut exchange).await? {
@@ -244,17 +244,16 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     let handler = Arc::new(handler);
     let session = handler.session();
     let gathered = Gathered::new(stream);
-    let window = session.downstream.window();
-    let streams_max = session.downstream.streams_max.load(Ordering::Relaxed);
-    let settings = match &session.downstream.role {
-        Role::Edge(_) => settings::public_server(),
-        // The callers of other clusters are far, so an upload needs a large window.
-        Role::Receiver(..) => settings::server(settings::WINDOW_OF_STREAM, streams_max),
-        Role::Gateway(_) | Role::Outbound | Role::Inbound(_) => settings::server(window, streams_max),
-    };
+    let (mut uploads, settings) = Uploads::of(session);
 
-    let mut uploads = Uploads::of(session);
-    let reader = BatchReader::of(gathered.clone(), uploads.as_ref().map(|uploads| &uploads.bodies));
+    // A stranger's pings cause no work in a backend.
+    let servers = session
+        .downstream
+        .public()
+        .is_none()
+        .then(|| Arc::clone(&session.downstream));
+    let reader = Layer::new(gathered.clone(), KeepaliveFilter::new(servers), |_| None);
+    let reader = BatchReader::of(reader, uploads.batched_bodies());
     let handshake = gathered.drive(settings.handshake::<_, Bytes>(reader));
     let mut connection = timeout(HEAD_TIMEOUT, handshake).await?.map_err(of_h2)?;
 
@@ -266,13 +265,7 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
         let mut used = session.upstream.process.now();
 
         loop {
-            let next = poll_fn(|cx| {
-                let accepted = connection.poll_accept(cx);
-                if let Some(uploads) = uploads.as_ref().filter(|_| accepted.is_pending()) {
-                    uploads.bodies.finish_batch(cx);
-                }
-                accepted
-            });
+            let next = poll_fn(|cx| uploads.poll_accept(cx, &mut connection, || gathered.take_received()));
 
             tokio::select! {
                 // GOAWAY must precede the refusal of a stream, so that its client repeats it on a new connection.
@@ -284,10 +277,7 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
                     let (request, respond) = accepted.map_err(of_h2)?;
                     let handler = Arc::clone(&handler);
                     used = session.upstream.process.now();
-                    let request = request.map(|body| match &mut uploads {
-                        Some(uploads) if !body.is_end_stream() => uploads.begin(&mut connection, body),
-                        _ => Receiver::new(body),
-                    });
+                    let request = request.map(|body| uploads.begin(&mut connection, body));
                     // The runtime moves the future of a task several times.
                     tokio::spawn(boxed(|| serve_stream(handler, request, respond)));
                     continue;
@@ -320,51 +310,6 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
     gathered.drive(accept).await
 }
 
-/// The running requests with a body on the connection of a client of the edge.
-#[derive(Debug)]
-struct Uploads {
-    bodies: Bodies,
-    windows: Windows,
-    announced: Sizes,
-}
-
-impl Uploads {
-    /// None for other clients. Their connections have room for all streams.
-    fn of(session: &Session) -> Option<Self> {
-        let budget = session.downstream.public()?.windows.clone();
-
-        Some(Self {
-            bodies: Bodies::default(),
-            windows: Windows::new(budget, source_of(session.client.ip())),
-            announced: Sizes::FIRST,
-        })
-    }
-
-    /// Makes room for a further one, which counts until the result is dropped.
-    fn begin(
-        &mut self,
-        connection: &mut h2::server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
-        body: h2::RecvStream,
-    ) -> Receiver {
-        let receiver = self.bodies.add(body);
-
-        let sizes = self.windows.for_uploads(self.bodies.count());
-        if sizes.of_connection != self.announced.of_connection {
-            connection.set_target_window_size(sizes.of_connection);
-            self.announced.of_connection = sizes.of_connection;
-        }
-
-        // This fails until the client has confirmed the last settings. The next upload tries again.
-        if sizes.of_stream != self.announced.of_stream
-            && connection.set_initial_window_size(sizes.of_stream).is_ok()
-        {
-            self.announced.of_stream = sizes.of_stream;
-        }
-
-        receiver
-    }
-}
-
 /// Serves one HTTP/2 request.
 async fn serve_stream(
     handler: Arc<impl Handler>,
@@ -385,7 +330,15 @@ async fn serve_stream(
         reply.answer(answer, head.is("HEAD")).await
     } else {
         let body = Body::Http2(request.into_body());
-        handler.serve(&mut Exchange { head, body, reply }).await.map(drop)
+        handler
+            .serve(&mut Exchange {
+                head,
+                body,
+                reply,
+                remote_call: None,
+            })
+            .await
+            .map(drop)
     };
 
     if let Err(error) = served {

@@ -36,7 +36,7 @@ pub(super) async fn serve(
 ) -> End {
     let process = &inbound.upstream().process;
     let growth = caller.rtt.map_or_else(Growth::none, |rtt| Growth {
-        budget: Arc::clone(&process.growth_budget),
+        budget: Arc::clone(&process.budget),
         rtt,
     });
     let multiplexer = Multiplexer::new(Side::Callee, growth);

@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use tombolo_clusterset::balance::limited::is_limited;
 use tombolo_clusterset::model::app_protocol::{AppProtocol, app_protocol};
 use tombolo_clusterset::model::endpoint::{Protocol, Readiness};
 use tombolo_clusterset::model::snapshot::{LocalExport, Scope, SharedMap};
@@ -36,8 +35,8 @@ pub(super) struct InboundPolicy {
     pub(super) compiled: Arc<PolicySet>,
     /// The service port that the application serves.
     pub(super) service: Option<PortId>,
-    /// The exported port whose limit holds for the calls of other clusters.
-    pub(super) limited: Option<PortId>,
+    /// The exported port whose cap holds for the calls of other clusters.
+    pub(super) capped: Option<CappedPort>,
     limiters: Vec<Arc<Limiter>>,
     /// Whether the port is declared as HTTP, or has a rate limit that a request must not avoid by an unusual
     /// form.
@@ -54,6 +53,14 @@ pub(super) struct InboundPolicy {
     pub(super) access: Rules,
     /// The tokens that requests may have.
     pub(super) tokens: Tokens,
+}
+
+/// An exported port with a cap.
+#[derive(Debug)]
+pub(super) struct CappedPort {
+    pub(super) id: PortId,
+    /// Whether the port is declared as HTTP. The gateways count the connections to all other ports.
+    pub(super) is_http: bool,
 }
 
 impl InboundPolicy {
@@ -146,7 +153,7 @@ impl PolicyCache {
             access,
             tokens: compiled.policies.tokens(&workload),
             limiters,
-            limited: limited_at(&snapshot, application.listen),
+            capped: capped_at(&snapshot, application.listen),
             service: served.first().map(|port| port.id.clone()),
             exports: snapshot.exports.clone(),
             services: snapshot.services.clone(),
@@ -214,20 +221,24 @@ fn services_at(snapshot: &Snapshot, address: SocketAddr) -> Vec<ServedPort> {
     served
 }
 
-/// The exported port with an endpoint at `address` and a limit. Of several, it is the one with the lowest cap.
-fn limited_at(snapshot: &Snapshot, address: SocketAddr) -> Option<PortId> {
-    let ports = (snapshot.exports.values())
-        .flat_map(|export| export.spec.ports.iter().map(move |port| (export, port)));
-    let limited = ports.filter(|(export, port)| {
-        let mut endpoints = export.slices.iter().flat_map(|slice| port.endpoints_in(slice));
-        port.protocol == Protocol::Tcp
-            && is_limited(export, port)
-            && endpoints.any(|(one, number)| SocketAddr::new(one.address, number) == address)
+/// The exported port with an endpoint at `address` and a cap. Of several, it is the one with the lowest cap.
+fn capped_at(snapshot: &Snapshot, address: SocketAddr) -> Option<CappedPort> {
+    let exports = snapshot.exports.values();
+    let capped = exports.filter_map(|export| Some((export, export.remote_calls.cap_per_pod()?)));
+    let served = capped.filter_map(|(export, cap)| {
+        let port = export.spec.ports.iter().find(|port| {
+            let mut endpoints = export.slices.iter().flat_map(|slice| port.endpoints_in(slice));
+            port.protocol == Protocol::Tcp
+                && endpoints.any(|(one, number)| SocketAddr::new(one.address, number) == address)
+        })?;
+        Some((export, port, cap))
     });
 
-    let cap = |export: &LocalExport| export.remote_calls.cap_per_pod().unwrap_or(f64::INFINITY);
-    let (export, port) = limited.min_by(|one, other| cap(one.0).total_cmp(&cap(other.0)))?;
-    Some(PortId::tcp(Scope::Clusterset, export.key.clone(), port.port))
+    let (export, port, _) = served.min_by(|(.., one), (.., other)| one.total_cmp(other))?;
+    Some(CappedPort {
+        id: PortId::tcp(Scope::Clusterset, export.key.clone(), port.port),
+        is_http: app_protocol(port) == AppProtocol::Http,
+    })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tombolo_clusterset::balance::limited::Unit;
 use tombolo_observability::workload::PEER_HEADER;
 use tombolo_traffic::access::Peer;
 
@@ -93,6 +94,7 @@ impl Requests {
                 head: head.clone(),
                 body: Body::Kept(VecDeque::new()),
                 reply: Reply::Kept(&mut response),
+                remote_call: None,
             };
             if let Err(error) = exchange.forward(&self.session, &target, record, &|_, _| {}).await {
                 tracing::debug!(%error, "the response to a probe was not read to its end");
@@ -142,19 +144,14 @@ impl Handler for Requests {
             Err(answer) => return exchange.answer(*answer, &mut record).await,
         };
 
-        let upstream = &session.upstream;
-        let is_remote = (self.caller.cluster.as_ref()).is_some_and(|one| *one != upstream.process.cluster);
-        if let Some(id) = policy.as_ref().and_then(|policy| policy.limited.as_ref())
-            && is_remote
-        {
-            record.remote_call = match upstream.admit_remote_call(id) {
-                Ok(call) => call,
-                Err(full) => return Box::pin(exchange.refuse_at_limit(&full, &mut record)).await,
-            };
-        }
-
         let mut target = self.target(head);
         target.changes = changes;
+
+        exchange.remote_call = match inbound.admit_remote_call(&self.caller, policy.as_deref(), Unit::Request)
+        {
+            Ok(call) => call,
+            Err(full) => return Box::pin(exchange.refuse_at_limit(&full, &mut record)).await,
+        };
         exchange.forward(session, &target, &mut record, &|_, _| {}).await
     }
 

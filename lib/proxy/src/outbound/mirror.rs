@@ -121,6 +121,7 @@ async fn send_one(
         head,
         body: Body::Kept(body),
         reply: Reply::Nobody,
+        remote_call: None,
     };
     exchange
         .send_mirrored(&session, &target, &permit, &mut record)

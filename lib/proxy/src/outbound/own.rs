@@ -40,6 +40,7 @@ pub(crate) async fn get(outbound: &Arc<Outbound>, port: PortId, request: &str) -
         head,
         body: Body::Kept(VecDeque::new()),
         reply: Reply::Nobody,
+        remote_call: None,
     };
 
     let mut record = requests.record();
@@ -80,6 +81,7 @@ pub(crate) async fn call(
             head: grpc_head(server, method),
             body: Body::Kept([prefix, message].into()),
             reply: Reply::Kept(&mut answer),
+            remote_call: None,
         };
         let mut record = requests.record();
         record.labels.protocol = Protocol::Grpc;
@@ -128,6 +130,7 @@ pub(crate) async fn fetch(
             head,
             body: Body::Kept(VecDeque::new()),
             reply: Reply::Kept(&mut response),
+            remote_call: None,
         };
         let mut record = requests.record();
         let served = Box::pin(requests.serve_recorded(&mut exchange, &mut record)).await;

@@ -26,7 +26,6 @@ use crate::codec::body::CopyError;
 use crate::codec::h1::body::MalformedBody;
 use crate::codec::message::{Frame, Headers, Length, REASON_HEADER, RequestHead, ResponseHead};
 use crate::faults::DrillFault;
-use crate::receivers::RemoteCall;
 
 /// The methods that reports name. Clients can send any text.
 const METHODS: [&str; 9] = [
@@ -74,8 +73,6 @@ pub(crate) struct Record<'t> {
     answer_bytes: u64,
     /// What was decided about a call to the application. None for probes of the kubelet.
     pub(crate) admission: Option<Admission>,
-    /// Set while a request of another cluster counts against the limit of its port.
-    pub(crate) remote_call: Option<RemoteCall>,
 }
 
 /// What metrics and logs say about an endpoint.
@@ -189,7 +186,6 @@ impl<'t> Record<'t> {
             judged_at_gateway: None,
             answer_bytes: 0,
             admission: None,
-            remote_call: None,
         }
     }
 
@@ -216,19 +212,6 @@ impl<'t> Record<'t> {
         if let Some(ticket) = self.judged_at_gateway.take() {
             self.telemetry
                 .end_judged(ticket, |call| call.outcome = self.outcome());
-        }
-    }
-
-    fn end_remote_call(&mut self) {
-        if let Some(call) = self.remote_call.take() {
-            let end = match self.labels.status {
-                CLIENT_GONE => CallEnd::Abandoned,
-                status => CallEnd::Answered {
-                    status,
-                    grpc: self.labels.grpc_status,
-                },
-            };
-            call.finish(end, self.telemetry.process.now());
         }
     }
 
@@ -391,7 +374,6 @@ impl<'t> Record<'t> {
         self.labels.status = head.status;
         self.note_grpc_status(&head.headers);
         self.end_at_gateway();
-        self.end_remote_call();
 
         self.answer_bytes = match head.length {
             Length::Known(bytes) => bytes,
@@ -492,7 +474,6 @@ impl<'t> Record<'t> {
     /// Counts the request, unless it is counted already.
     fn complete(&mut self) {
         self.end_at_gateway();
-        self.end_remote_call();
         if let Some(ticket) = self.judged.take() {
             self.telemetry
                 .end_judged(ticket, |call| call.outcome = self.outcome());

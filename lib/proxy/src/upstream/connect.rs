@@ -73,7 +73,7 @@ impl Connector {
             own,
             authorities: Authorities::default(),
             private: PrivateConfigs::default(),
-            multiplexed: MultiplexedConnections::new(Arc::clone(&process.growth_budget)),
+            multiplexed: MultiplexedConnections::new(Arc::clone(&process.budget)),
             fallbacks: Fallbacks::default(),
             handshakes: KeyedSemaphore::new(HANDSHAKES_AT_ONCE),
         }

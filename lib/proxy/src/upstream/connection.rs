@@ -1,6 +1,7 @@
 //! A connection to a backend, and one request over it.
 
 mod driver;
+mod probes;
 mod turns;
 
 use std::future::poll_fn;
@@ -21,6 +22,8 @@ use tombolo_tunnel::Gathered;
 
 pub(crate) use self::driver::Http2Options;
 use self::driver::{Driver, takes_requests};
+pub(crate) use self::probes::Prober;
+use self::probes::Probes;
 use self::turns::{Turn, Turns};
 use super::connect::{Backend, OwnConnection};
 use super::counts::ConnectionPermit;
@@ -67,6 +70,7 @@ pub(crate) struct Http2 {
     /// Counts the handles.
     handles: Arc<Mutex<SendRequest<Bytes>>>,
     turns: Arc<Turns>,
+    prober: Arc<Prober>,
     /// That of this handle's request.
     turn: Option<Turn>,
     pub(crate) terms: Terms,
@@ -105,9 +109,14 @@ impl Http2 {
             sender: self.sender.clone(),
             handles: Arc::clone(&self.handles),
             turns: Arc::clone(&self.turns),
+            prober: Arc::clone(&self.prober),
             turn: None,
             terms: self.terms.clone(),
         }
+    }
+
+    pub(crate) fn prober(&self) -> &Arc<Prober> {
+        &self.prober
     }
 
     /// Whether a further request would wait for the server's limit of streams.
@@ -283,14 +292,16 @@ impl Connection {
 
         let gathered = Gathered::new(stream);
         let handshake = settings::client(options.window).handshake(gathered.clone());
-        let (sender, connection) = gathered.drive(handshake).await.map_err(of_h2)?;
+        let (sender, mut connection) = gathered.drive(handshake).await.map_err(of_h2)?;
         let handles = Arc::new(Mutex::new(sender.clone()));
         let turns = Turns::new();
+        let (prober, probes) = Probes::new(terms.has_proxy.then(|| connection.ping_pong()).flatten());
 
         let driver = Driver {
             connection,
             turns: Arc::clone(&turns),
             handles: Arc::downgrade(&handles),
+            probes,
             options,
         };
         tokio::spawn(async move {
@@ -302,6 +313,7 @@ impl Connection {
             sender,
             handles,
             turns,
+            prober: Arc::new(prober),
             turn: None,
             terms,
         }))

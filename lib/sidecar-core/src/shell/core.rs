@@ -213,6 +213,7 @@ impl Core {
             metrics: Arc::new(metrics.clone()),
             observer: Arc::clone(&observer),
             receivers,
+            budget: None,
             own: setup.own,
             pod: setup.pod,
             local_first: true,

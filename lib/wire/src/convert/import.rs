@@ -7,7 +7,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use tombolo_clusterset::model::export::ServiceSpec;
 use tombolo_clusterset::model::pod_name::PodName;
-use tombolo_clusterset::model::remote_calls::{ADAPTIVE, RemoteCalls};
+use tombolo_clusterset::model::remote_calls::RemoteCalls;
 use tombolo_clusterset::model::snapshot::{
     EXTERNAL_IPS_MAX, GatewayPort, History, Import, ImportedCluster, LocalExport,
 };
@@ -292,8 +292,8 @@ impl From<&LocalExport> for v1::LocalExport {
 
 fn remote_calls(text: &str) -> Result<RemoteCalls, InvalidField> {
     match text {
-        "" => Ok(RemoteCalls::Unlimited),
-        ADAPTIVE => Ok(RemoteCalls::Adaptive),
+        // The snapshots that 0.7 has stored say "adaptive" if the export states no cap.
+        "" | "adaptive" => Ok(RemoteCalls::Unlimited),
         stated => RemoteCalls::from_str(stated)
             .map_err(|error| InvalidField::new("remote_calls_per_pod", error.to_string())),
     }

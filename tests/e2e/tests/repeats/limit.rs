@@ -1,16 +1,18 @@
-//! The limit for the calls of other clusters. `west` is the primary, and `north` its standby.
+//! The cap for the calls of other clusters. `west` is the primary, and `north` its standby.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::json;
+use tokio::time::{sleep, timeout};
 use tombolo_test_support::{HANG_LIMIT, eventually, within};
 
 use super::client::{Connection, Version, next_number, request};
-use super::store::{CLOSES_ONE_IN, CLUSTER_HEADER};
-use super::{PORT, Stage, clusterset_ip};
+use super::store::{CLOSES_ONE_IN, CLUSTER_HEADER, HANG_HEADER, WORK};
+use super::{PORT, Stage, at_sidecar, clusterset_ip};
 
 /// One client with its connection.
 struct Caller<'s> {
@@ -139,6 +141,112 @@ fn a_read_that_loses_its_pod_behind_a_reading_gateway_is_repeated() {
         let end = stage.runtime.block_on(caller.connection.exchange(read));
 
         assert_eq!(stage.store.times_processed(number), 2, "{address}: {end:?}");
+    }
+}
+
+/// Calls a slow route, and gives up a little later than the store answers others. A queue looks the same.
+async fn give_up_again_and_again(address: SocketAddr) {
+    let mut kept = None;
+
+    loop {
+        let call = async {
+            let connection = match &mut kept {
+                Some(connection) => connection,
+                None => kept.insert(Connection::open(address, Version::Http2).await?),
+            };
+            let mut slow = request(Version::Http2, "GET", next_number(), 0)?;
+            slow.headers_mut().insert(HANG_HEADER, 1.into());
+            connection.exchange(slow).await
+        };
+
+        // The call ends early only while the gateway restarts.
+        if timeout(3 * WORK, call).await.is_ok() {
+            kept = None;
+            sleep(WORK).await;
+        }
+    }
+}
+
+#[test]
+fn without_a_cap_no_call_is_refused_whatever_other_callers_do() {
+    let stage = Stage::without_clients();
+    super::export_all(&stage.clusterset, "north", &json!({ "tombolo.io/priority": "1" }));
+    stage.await_outcome(&served_in("west"));
+
+    // The callers in `north` prefer `west` too, and share no gateway with those in `home`.
+    let [plain, meshed] =
+        ["plain", "meshed"].map(|service| clusterset_ip(&stage.clusterset, "north", service));
+    let bystander = |address| {
+        let new = || Caller::new(&stage, (address, PORT).into(), Version::Http2);
+        within(HANG_LIMIT, "`north` calls `west`", || {
+            let mut caller = new();
+            let outcome = caller.post(100).ok();
+            (outcome == Some(served_in("west")))
+                .then_some(caller)
+                .ok_or(outcome)
+        })
+        .0
+    };
+    let mut bystanders = [plain, at_sidecar(meshed)].map(bystander);
+
+    for address in stage.addresses().repeat(8) {
+        stage.runtime.spawn(give_up_again_and_again(address));
+    }
+    for round in 0..60 {
+        if round == 40 {
+            stage.clusterset.kill("home", Some("gateway"), Duration::ZERO);
+        }
+        for caller in &mut bystanders {
+            assert_eq!(caller.post(100).expect("an answer").status, 200, "round {round}");
+        }
+    }
+
+    assert_eq!(["west", "north"].map(|cluster| stage.refusals(cluster)), [0, 0]);
+}
+
+#[test]
+fn a_new_cap_reaches_the_connections_that_callers_keep() {
+    let stage = Stage::without_clients();
+    stage.limit(["unlimited", "unlimited"]);
+    stage.await_outcome(&served_in("west"));
+
+    let mut callers = stage.callers();
+    for caller in &mut callers {
+        assert_eq!(caller.post(100).expect("an answer"), served_in("west"));
+    }
+
+    stage.limit(["0", "unlimited"]);
+    within(HANG_LIMIT, "all calls move", || {
+        let outcomes = Vec::from_iter(
+            callers
+                .iter_mut()
+                .map(|caller| caller.post(100).expect("an answer")),
+        );
+        outcomes
+            .iter()
+            .all(|one| *one == served_in("north"))
+            .then_some(())
+            .ok_or(outcomes)
+    });
+}
+
+#[test]
+fn a_cap_counts_the_tls_connections_at_an_http_port() {
+    /// The start of a ClientHello. The store answers it with 400.
+    const TLS: &[u8] = b"\x16\x03\x01\x00\x05\x01\x00\x00\x01\x00";
+
+    let stage = Stage::without_clients();
+    let is_answered = |address| {
+        let answer = tombolo_test_support::tcp_bytes(address, TLS, HANG_LIMIT);
+        answer.is_ok_and(|answer| answer.starts_with(b"HTTP/1.1 400"))
+    };
+
+    for (cap, expected) in [("100", true), ("0", false)] {
+        stage.limit([cap, cap]);
+        within(HANG_LIMIT, &format!("a cap of {cap} holds"), || {
+            let answered = stage.addresses().map(is_answered);
+            (answered == [expected; 3]).then_some(()).ok_or(answered)
+        });
     }
 }
 

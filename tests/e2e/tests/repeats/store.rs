@@ -27,8 +27,11 @@ pub(super) const CLUSTER_HEADER: &str = "x-cluster";
 /// The header of a request that names its client.
 pub(super) const CLIENT_HEADER: &str = "x-client";
 
+/// A request with this header gets no answer.
+pub(super) const HANG_HEADER: &str = "x-hang";
+
 /// The time between processing a request and answering it. Most failures then meet requests that were processed.
-const WORK: Duration = Duration::from_millis(40);
+pub(super) const WORK: Duration = Duration::from_millis(40);
 
 /// A closing store answers all but one in so many requests.
 pub(super) const CLOSES_ONE_IN: u64 = 3;
@@ -175,6 +178,10 @@ async fn answer(
 ) -> Result<Response<String>, Infallible> {
     let (head, body) = request.into_parts();
     let number = head.uri.path()[1..].parse().expect("the path is a number");
+
+    if head.headers.contains_key(HANG_HEADER) {
+        return std::future::pending().await;
+    }
 
     let is_whole = body.collect().await.is_ok();
     if is_whole

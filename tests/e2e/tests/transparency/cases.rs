@@ -9,6 +9,7 @@ mod limits;
 mod peer;
 mod protocols;
 mod routes;
+mod stalls;
 mod suites;
 mod targets;
 mod versions;
@@ -34,6 +35,21 @@ fn policies_choose_endpoints_connections_and_versions() {
 #[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_client_keeps_its_connection_to_the_server() {
     run(channels::CASES);
+}
+
+#[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
+fn a_keepalive_notices_a_frozen_server() {
+    run(&[stalls::a_ping_is_answered_only_while_the_server_runs]);
+}
+
+#[test]
+#[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
+fn stalled_uploads_stay_within_the_memory_of_gateways() {
+    run(&[
+        stalls::a_stalled_upload_stops_no_other_call,
+        stalls::gateways_bound_and_return_their_memory,
+    ]);
 }
 
 fn run(cases: &[fn(&mut Lab) -> Check]) {

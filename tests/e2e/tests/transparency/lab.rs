@@ -125,6 +125,15 @@ impl Lab {
         service
     }
 
+    /// Gives the exports of `service` a cap that no case reaches. The gateway of its pods then reads its requests.
+    pub(super) fn cap(&mut self, service: &Service) {
+        for object in self.objects.iter_mut().flatten() {
+            if object["kind"] == "ServiceExport" && object["metadata"]["name"] == service.name {
+                object["metadata"]["annotations"] = json!({ "tombolo.io/remote-calls-per-pod": "100000" });
+            }
+        }
+    }
+
     /// Adds a policy to both clusters.
     pub(super) fn policy(&mut self, policy: &Value) {
         self.objects
@@ -273,6 +282,24 @@ impl Running {
         let first = self.address(service);
         let offset = if service.way == Way::Edge { HTTP2_OFFSET } else { 0 };
         [first, SocketAddr::new(first.ip(), first.port() + offset)]
+    }
+
+    /// A figure of the memory of each cluster's gateway, such as `VmRSS:`, in MiB.
+    pub(super) fn gateway_memory(&self, field: &str) -> [usize; 2] {
+        CLUSTERS.map(|(cluster, _)| {
+            let pid = self.clusterset.pid(cluster, "gateway").expect("the gateway runs");
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process has a status");
+            let line = status
+                .lines()
+                .find_map(|line| line.strip_prefix(field))
+                .expect("the field exists");
+
+            line.trim()
+                .trim_end_matches(" kB")
+                .parse::<usize>()
+                .expect("a number")
+                / 1024
+        })
     }
 
     /// The logs of all processes with this role.

@@ -20,7 +20,7 @@ const PART_MAX: usize = 64 * 1024;
 #[derive(Debug)]
 pub(crate) struct Receiver(Access);
 
-/// Lets the task of the connection join the waiting frames of a [`Receiver`].
+/// Lets the task of the connection count and join the waiting frames of a [`Receiver`].
 #[derive(Debug)]
 pub(super) struct Gatherer(Weak<Mutex<WatchedInbox>>);
 
@@ -43,6 +43,8 @@ struct Inbox {
     stream: h2::RecvStream,
     /// Data that has arrived while the other side was not ready. It still counts against the stream's window.
     gathered: BytesMut,
+    /// The bytes of the last part. They count against the window until the reader asks for more, because it may still hold them.
+    lent: usize,
     /// How the data ends after `gathered`.
     end: Option<io::Result<()>>,
 }
@@ -105,6 +107,14 @@ impl Gatherer {
         self.0.strong_count() > 0
     }
 
+    /// The bytes of the body that count against its window.
+    pub(super) fn unread(&self) -> usize {
+        let watched = self.0.upgrade();
+        watched.map_or(0, |watched| {
+            watched.lock().inbox.stream.flow_control().used_capacity()
+        })
+    }
+
     /// Joins the frames that wait now. Their arrival has woken the reader already.
     pub(super) fn gather(&self) {
         if let Some(watched) = self.0.upgrade() {
@@ -119,6 +129,7 @@ impl Inbox {
         Self {
             stream,
             gathered: BytesMut::new(),
+            lent: 0,
             end: None,
         }
     }
@@ -128,13 +139,25 @@ impl Inbox {
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Frame>>> {
+        self.release_lent()?;
         if let Some(data) = ready!(self.poll_data(cx))? {
-            let released = self.stream.flow_control().release_capacity(data.len());
-            return Poll::Ready(released.map(|()| Some(Frame::Data(data))).map_err(of_h2));
+            self.lent = data.len();
+            // Nobody asks for more after the last part.
+            if self.is_over() {
+                self.release_lent()?;
+            }
+            return Poll::Ready(Ok(Some(Frame::Data(data))));
         }
 
         let trailers = ready!(self.stream.poll_trailers(cx)).map_err(of_h2)?;
         Poll::Ready(Ok(trailers.map(|trailers| Frame::Trailers(from_map(&trailers)))))
+    }
+
+    fn release_lent(&mut self) -> io::Result<()> {
+        match std::mem::take(&mut self.lent) {
+            0 => Ok(()),
+            lent => self.stream.flow_control().release_capacity(lent).map_err(of_h2),
+        }
     }
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {

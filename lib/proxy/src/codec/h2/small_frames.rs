@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use super::body::{Gatherer, Receiver};
+use super::frames::{DATA, FrameScanner, HEADER_BYTES};
 use crate::stream::{Layer, ReadFilter};
 
 /// A frame with fewer bytes is small. A larger one has more data than overhead, even with the most padding.
@@ -23,11 +24,6 @@ const BATCH_FRAMES: usize = 256;
 
 /// The most bytes of one read: a full frame. That adds at most 1,640 frames to a batch, or 400 KiB.
 const READ_MAX: u64 = 16 * 1024 + HEADER_BYTES as u64;
-
-/// RFC 9113 §3.4, §4.1 and §6.1.
-const PREFACE_BYTES: usize = 24;
-const HEADER_BYTES: usize = 9;
-const DATA: u8 = 0;
 
 /// The running request bodies of one connection.
 #[derive(Debug, Default)]
@@ -45,15 +41,6 @@ pub(crate) struct BatchReader {
     batch: Option<Arc<AtomicUsize>>,
 }
 
-/// Finds the frames in the bytes of a client.
-#[derive(Debug)]
-struct FrameScanner {
-    /// The bytes before the next header.
-    to_skip: usize,
-    header: [u8; HEADER_BYTES],
-    header_len: u8,
-}
-
 impl Bodies {
     /// Adds a body, which runs until the result is dropped.
     pub(crate) fn add(&mut self, stream: h2::RecvStream) -> Receiver {
@@ -67,6 +54,11 @@ impl Bodies {
     /// How many were running when the last one was added.
     pub(crate) fn count(&self) -> usize {
         self.gatherers.len()
+    }
+
+    /// The bytes that have arrived for the running bodies, and that their servers have not taken.
+    pub(crate) fn unread(&self) -> usize {
+        self.gatherers.iter().map(Gatherer::unread).sum()
     }
 
     /// Joins the frames of a full batch, and lets the connection read on. Call it whenever the connection has
@@ -103,41 +95,27 @@ impl<T: AsyncRead + Unpin> ReadFilter<T> for BatchReader {
 
         let before = buffer.filled().len();
         ready!(Pin::new(&mut io.take(READ_MAX)).poll_read(cx, buffer))?;
-        batch.fetch_add(scanner.count_small(&buffer.filled()[before..]), Ordering::Relaxed);
+        batch.fetch_add(
+            count_small(scanner, &buffer.filled()[before..]),
+            Ordering::Relaxed,
+        );
 
         Poll::Ready(Ok(()))
     }
 }
 
-impl FrameScanner {
-    fn new() -> Self {
-        Self {
-            to_skip: PREFACE_BYTES,
-            header: [0; HEADER_BYTES],
-            header_len: 0,
-        }
+/// The number of small DATA frames whose header ends in the next `bytes` of the connection.
+fn count_small(scanner: &mut FrameScanner, mut bytes: &[u8]) -> usize {
+    let mut count = 0;
+
+    while !bytes.is_empty() {
+        let (taken, place) = scanner.take(bytes);
+        bytes = &bytes[taken..];
+
+        let ends_header = place == Some(HEADER_BYTES - 1);
+        count += usize::from(ends_header && scanner.kind() == DATA && scanner.length() < SMALL_FRAME_BYTES);
     }
-
-    /// The number of small DATA frames whose header ends in the next `bytes` of the connection.
-    fn count_small(&mut self, mut bytes: &[u8]) -> usize {
-        let mut count = 0;
-
-        while let Some([byte, rest @ ..]) = bytes.get(self.to_skip..) {
-            self.header[usize::from(self.header_len)] = *byte;
-            self.header_len = (self.header_len + 1) % HEADER_BYTES as u8;
-            self.to_skip = 0;
-            bytes = rest;
-
-            if self.header_len == 0 {
-                let [high, middle, low, kind, ..] = self.header;
-                self.to_skip = u32::from_be_bytes([0, high, middle, low]) as usize;
-                count += usize::from(kind == DATA && self.to_skip < SMALL_FRAME_BYTES);
-            }
-        }
-
-        self.to_skip -= bytes.len();
-        count
-    }
+    count
 }
 
 #[cfg(test)]
@@ -146,7 +124,7 @@ mod tests {
 
     #[test]
     fn small_data_frames_are_counted_however_the_bytes_arrive() {
-        let mut bytes = vec![b'P'; PREFACE_BYTES];
+        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         for (kind, len) in [
             (4, 0),
             (DATA, 1),
@@ -162,7 +140,10 @@ mod tests {
 
         for size in 1..=bytes.len() {
             let mut scanner = FrameScanner::new();
-            let count: usize = bytes.chunks(size).map(|part| scanner.count_small(part)).sum();
+            let count: usize = bytes
+                .chunks(size)
+                .map(|part| count_small(&mut scanner, part))
+                .sum();
             assert_eq!(count, 3, "{size}");
         }
     }

@@ -14,7 +14,8 @@ use super::lease::Lease;
 use super::retries::Tries;
 use crate::codec::Version;
 use crate::codec::message::RequestHead;
-use crate::http::downstream::{Role, Session};
+use crate::http::downstream::Session;
+use crate::http::role::Role;
 use crate::http::target::{HttpTarget, limit};
 use crate::upstream::endpoints::{Choice, Endpoint, Endpoints};
 use crate::upstream::pool::{Demand, IDLE_MAX, Pool};
@@ -32,7 +33,7 @@ pub(super) async fn find(
     let demand = demand(session, target, head, purpose);
 
     // The dials are boxed, because handshakes make these futures large, and most requests need none.
-    if let Role::Inbound(application) | Role::Receiver(application, _) = &session.downstream.role {
+    if let Some(application) = session.downstream.role.application() {
         let pinned = session.downstream.take(|_| true).map(Lease::pinned);
         return match pinned.or_else(|| Lease::pooled(session, application, demand)) {
             Some(lease) => Ok(lease),
@@ -68,9 +69,9 @@ pub(super) async fn find(
     }
 
     let key = target.selector(session, head);
-    let kept = match &session.downstream.role {
-        Role::Gateway(gateway) => gateway.pools.kept(demand),
-        _ => SmallVec::new(),
+    let kept = match session.downstream.role.gateway() {
+        Some(gateway) => gateway.pools.kept(demand),
+        None => SmallVec::new(),
     };
     let call = Call {
         purpose,

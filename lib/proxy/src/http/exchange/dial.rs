@@ -14,7 +14,7 @@ use super::lease::Lease;
 use crate::callee::Callee;
 use crate::codec::Version;
 use crate::codec::h2::growth::WindowGrowth;
-use crate::http::downstream::{Role, Session};
+use crate::http::downstream::Session;
 use crate::http::target::{HttpTarget, limit};
 use crate::telemetry::{ErrorKind, FlowError};
 use crate::upstream::connection::{Connection, Terms};
@@ -132,7 +132,7 @@ impl<'d> Dial<'d> {
         let rtt = (endpoint.attempt.cluster())
             .and_then(|cluster| session.upstream.links.borrow().get(cluster)?.rtt);
         let mut options = session.downstream.backend_options();
-        options.growth = rtt.and_then(|rtt| WindowGrowth::new(&process.growth_budget, options.window, rtt));
+        options.growth = rtt.and_then(|rtt| WindowGrowth::new(&process.budget, options.window, rtt));
 
         let requests_max = target.policy().limits.requests_per_connection;
         let terms = Terms {
@@ -196,8 +196,8 @@ impl<'d> Dial<'d> {
             .as_ref()
             .filter(|_| target.subset().is_none());
         let connecting = async {
-            match (&session.downstream.role, fallback) {
-                (Role::Gateway(gateway), _) => Arc::clone(&gateway.dialler).connect(route).await,
+            match (session.downstream.role.gateway(), fallback) {
+                (Some(gateway), _) => Arc::clone(&gateway.dialler).connect(route).await,
                 (_, Some(fallback)) => Box::pin(upstream.connect_to_host(&route, fallback, |_| true)).await,
                 (_, None) => upstream.connect(&route).await,
             }
@@ -264,7 +264,7 @@ pub(super) async fn application(
     downstream.has_dialled();
 
     let mut backend = connected.map_err(|error| refused(error.detail))?;
-    if let Role::Receiver(_, client) = &downstream.role {
+    if let Some(client) = downstream.role.flow() {
         backend = backend.gated(client);
     }
 

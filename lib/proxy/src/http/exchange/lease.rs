@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::http::downstream::{PinnedConnection, Role, Session};
+use crate::http::downstream::{PinnedConnection, Session};
+use crate::telemetry::Record;
 use crate::upstream::connection::Connection;
 use crate::upstream::endpoints::Endpoint;
 use crate::upstream::pool::Demand;
@@ -41,11 +42,17 @@ impl Lease {
         }
     }
 
+    /// Whether the client's connection ends with this one. A caller's sidecar keeps its connection. Its next request can then be
+    /// answered with a refusal, which is safe to repeat.
+    pub(super) fn ends_client(&self, record: &Record<'_>) -> bool {
+        self.is_pinned && !record.is_from_sidecar()
+    }
+
     pub(super) fn pooled(session: &Session, endpoint: &Arc<Endpoint>, demand: Demand<'_>) -> Option<Self> {
         let now = session.upstream.process.now();
-        let connection = match &session.downstream.role {
-            Role::Gateway(gateway) => gateway.pools.find(endpoint)?.take(demand, now)?,
-            _ => endpoint.pool.take(demand, now)?,
+        let connection = match session.downstream.role.gateway() {
+            Some(gateway) => gateway.pools.find(endpoint)?.take(demand, now)?,
+            None => endpoint.pool.take(demand, now)?,
         };
         Some(Self::reused(endpoint, connection))
     }

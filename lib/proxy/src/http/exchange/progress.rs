@@ -5,6 +5,7 @@ use tombolo_clusterset::model::call_result::CallEnd;
 use super::feedback::Feedback;
 use crate::codec::body::CopyError;
 use crate::codec::message::{Frame, ResponseHead};
+use crate::receivers::RemoteCall;
 use crate::telemetry::Record;
 
 /// How far the answer has come. Upload and download share it.
@@ -12,14 +13,21 @@ pub(super) struct Progress<'p, 't> {
     pub(super) record: &'p mut Record<'t>,
     /// None once the response has ended.
     feedback: Option<Feedback<'p>>,
+    /// The place of the request within a cap. The head of the response frees it, and so does a client that gives up.
+    remote_call: &'p mut Option<RemoteCall>,
     is_served: bool,
 }
 
 impl<'p, 't> Progress<'p, 't> {
-    pub(super) fn new(record: &'p mut Record<'t>, feedback: Feedback<'p>) -> Self {
+    pub(super) fn new(
+        record: &'p mut Record<'t>,
+        feedback: Feedback<'p>,
+        remote_call: &'p mut Option<RemoteCall>,
+    ) -> Self {
         Self {
             record,
             feedback: Some(feedback),
+            remote_call,
             is_served: false,
         }
     }
@@ -32,6 +40,7 @@ impl<'p, 't> Progress<'p, 't> {
     }
 
     pub(super) fn on_head(&mut self, response: &mut ResponseHead) {
+        *self.remote_call = None;
         self.record.answered(response);
         self.check_answer();
     }
@@ -45,6 +54,7 @@ impl<'p, 't> Progress<'p, 't> {
     /// The client has ended its side long after its request. A later answer is still passed on.
     pub(super) fn on_give_up(&mut self) {
         if !self.is_served {
+            *self.remote_call = None;
             self.record.abandon();
             self.tell(|feedback| feedback.conclude(CallEnd::Abandoned));
         }

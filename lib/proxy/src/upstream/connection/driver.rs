@@ -13,13 +13,14 @@ use tokio::time::Instant;
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::Gathered;
 
+use super::probes::Probes;
 use super::turns::Turns;
 use crate::codec::h2::growth::WindowGrowth;
 
 /// What only an HTTP/2 connection needs.
 #[derive(Debug)]
 pub(crate) struct Http2Options {
-    /// The first window of each response.
+    /// The window of each response. It can grow later.
     pub(crate) window: u32,
     /// Notified as soon as the server takes no further requests.
     pub(crate) going_away: Option<Arc<Notify>>,
@@ -45,6 +46,7 @@ pub(super) struct Driver {
     /// Each handle of the connection refers to it. It lets this task see a GOAWAY.
     pub(super) handles: Weak<Mutex<SendRequest<Bytes>>>,
     pub(super) turns: Arc<Turns>,
+    pub(super) probes: Probes,
     pub(super) options: Http2Options,
 }
 
@@ -57,12 +59,18 @@ impl Driver {
             self.report_going_away(ended.is_ready());
             self.turns.follow(self.connection.max_concurrent_send_streams());
 
-            next_window = self.grow(&stream).or(next_window);
+            let received = stream.take_received();
+            if received > 0 {
+                self.probes.on_received();
+            }
+            self.probes.send(cx, &mut self.connection, self.options.window);
+
+            next_window = self.grow(received).or(next_window);
             // It fails while the server has not acknowledged the last change.
-            if next_window
-                .take_if(|size| self.connection.set_initial_window_size(*size).is_ok())
-                .is_some()
+            if let Some(size) =
+                next_window.take_if(|size| self.connection.set_initial_window_size(*size).is_ok())
             {
+                self.options.window = size;
                 cx.waker().wake_by_ref();
             }
             ended
@@ -94,11 +102,11 @@ impl Driver {
         }
     }
 
-    fn grow(&mut self, stream: &Gathered<Stream>) -> Option<u32> {
+    fn grow(&mut self, received: usize) -> Option<u32> {
         let growth = self.options.growth.as_mut()?;
         // One handle is that of the pool.
         let requests = self.handles.strong_count().saturating_sub(1);
-        growth.on_received(stream.take_received(), requests, Instant::now())
+        growth.on_received(received, requests, Instant::now())
     }
 }
 
