@@ -17,11 +17,9 @@ use tombolo_clusterset::balance::moves::{Cause, Move, MovedCalls};
 use tombolo_clusterset::balance::receiver::Receiver;
 use tombolo_clusterset::balance::served::ServedCalls;
 use tombolo_clusterset::{ClusterId, ServiceKey, Snapshot};
-use tombolo_tunnel::Refusal;
 
 use crate::callee::PortId;
 use crate::process::Process;
-use crate::telemetry::{ErrorKind, FlowError};
 
 /// The exported ports that other clusters have called. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -56,12 +54,6 @@ pub(crate) struct RemoteCall(Arc<Mutex<Port>>);
 #[error("{cluster} takes no further calls of other clusters now; see `tombolo status`")]
 pub(crate) struct Full {
     pub(crate) cluster: ClusterId,
-}
-
-impl From<Full> for FlowError {
-    fn from(full: Full) -> Self {
-        Self::new(ErrorKind::Refused(Refusal::Full), full)
-    }
 }
 
 impl Receivers {

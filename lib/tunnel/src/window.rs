@@ -36,7 +36,7 @@ const BUDGET_DIVISOR: usize = 16;
 
 /// While less than so many sixteenths of the budget are in use, one backlog can grow to this part of it. Large backlogs stop early, so
 /// that windows stay large. Small ones stop late, so that a busy process still has room for them.
-const BACKLOG_BY_USE: [(usize, usize); 2] = [(6, 8), (14, 256)];
+const BACKLOG_BY_USE: [(usize, usize); 3] = [(6, 8), (8, 32), (14, 256)];
 
 /// The largest backlog in any budget. A window of HTTP/2 must stay below 2 GiB.
 const BACKLOG_MAX: usize = 1 << 30;
@@ -358,11 +358,11 @@ mod tests {
     #[test]
     fn large_backlogs_leave_room_for_small_ones_and_for_flows() {
         let budget = Budget::new(512 * MIB);
-        let mut backlogs: Vec<_> = (0..6).map(|_| budget.backlog()).collect();
+        let mut backlogs: Vec<_> = (0..8).map(|_| budget.backlog()).collect();
         backlogs.iter_mut().for_each(|one| one.cover(u32::MAX));
 
         let mebibytes: Vec<_> = backlogs.iter().map(|one| one.size() >> 20).collect();
-        assert_eq!(mebibytes, [64, 64, 64, 2, 2, 2]);
+        assert_eq!(mebibytes, [64, 64, 64, 16, 16, 16, 16, 2]);
 
         backlogs.extend((0..500).map(|_| budget.backlog()));
         backlogs.iter_mut().for_each(|one| one.cover(u32::MAX));

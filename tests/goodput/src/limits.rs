@@ -1,6 +1,8 @@
 //! What failover must achieve in many scenarios. Limits are points: the difference of two percentages.
 //!
 //! Callers are *few* if there are at most ten, and they have started before the failure. The others know less.
+//!
+//! A standby that is too small collapses without a cap. So scenarios whose load does not fit have limits of their own.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -45,21 +47,28 @@ const BASIC: &[Limit] = &[
         points: [16.0, 18.0],
     },
     Limit {
-        name: "gap",
-        applies: |_| true,
+        name: "gap, if the load fits",
+        applies: Scenario::load_fits,
         measure: Row::gap,
         statistic: Mean,
         points: [3.5, 4.0],
     },
     Limit {
-        name: "goodput below staying home",
+        name: "gap, with too much load",
+        applies: |one| !one.load_fits(),
+        measure: Row::gap,
+        statistic: Mean,
+        points: [8.0, 8.0],
+    },
+    Limit {
+        name: "below staying home, as advised",
         applies: |_| true,
         measure: Row::harm,
         statistic: Percentile95,
         points: [1.0, 1.0],
     },
     Limit {
-        name: "goodput below staying home",
+        name: "below staying home, as advised",
         applies: |_| true,
         measure: Row::harm,
         statistic: Percentile99,
@@ -91,7 +100,7 @@ const BASIC: &[Limit] = &[
         applies: |one| {
             is_dead(one) && !one.load_fits() && one.servers != Servers::Shedding && one.standby_load > 0.0
         },
-        measure: |row| row.at_home.standby_goodput - row.capped.standby_goodput,
+        measure: |row| row.at_home.standby_goodput - row.advised.standby_goodput,
         statistic: Mean,
         points: [10.0, 10.0],
     },
@@ -127,7 +136,7 @@ const FEATURES: &[Limit] = &[
         points: [3.5, 4.0],
     },
     Limit {
-        name: "goodput below staying home",
+        name: "below staying home, as advised",
         applies: |one| !matches!(one.failure, Failure::Drain(_)),
         measure: Row::harm,
         statistic: Percentile95,

@@ -20,8 +20,8 @@ pub struct Row {
     pub scenario: Scenario,
     pub product: Score,
     pub at_home: Score,
-    /// The product with the advised cap in each cluster.
-    pub capped: Score,
+    /// The product as the manual advises it: with a cap in each cluster, if the load does not fit.
+    pub advised: Score,
     /// The goodput of the best fixed split, in percent.
     pub best_split: f64,
 }
@@ -56,7 +56,11 @@ impl Row {
         let score = |placement| Score::of(&scenario, &simulate(&scenario, &calls, placement));
         let product = score(Placement::Product);
         let at_home = score(Placement::Fixed(&[1.0]));
-        let capped = score(Placement::Capped);
+        let advised = if scenario.load_fits() {
+            product
+        } else {
+            score(Placement::Capped)
+        };
 
         let best_split = match scenario.failure {
             Failure::None | Failure::Drain(_) => at_home.goodput,
@@ -66,7 +70,7 @@ impl Row {
             scenario,
             product,
             at_home,
-            capped,
+            advised,
             best_split,
         }
     }
@@ -76,9 +80,9 @@ impl Row {
         self.best_split - self.product.goodput
     }
 
-    /// The points by which it is below staying at home.
+    /// The points by which the advised product is below staying at home.
     pub fn harm(&self) -> f64 {
-        (self.at_home.goodput - self.product.goodput).max(0.0)
+        (self.at_home.goodput - self.advised.goodput).max(0.0)
     }
 }
 

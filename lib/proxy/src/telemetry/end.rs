@@ -6,6 +6,8 @@ use tombolo_daemon::connection_limit::LimitError;
 use tombolo_trust::TrustError;
 use tombolo_tunnel::Refusal;
 
+use crate::receivers::Full;
+
 /// How a connected flow ended.
 #[derive(Debug)]
 pub enum End {
@@ -95,6 +97,12 @@ impl FlowError {
             NoRoute | Abandoned => Refusal::NoEndpoint,
             NotConnected => Refusal::BackendRefused,
         }
+    }
+}
+
+impl From<Full> for FlowError {
+    fn from(full: Full) -> Self {
+        Self::new(ErrorKind::Refused(Refusal::Full), full)
     }
 }
 
