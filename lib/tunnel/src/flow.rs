@@ -10,7 +10,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
@@ -154,12 +153,6 @@ impl FlowPath {
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.tunnel.is_crowded()
-    }
-
-    /// The shortest round trip of the tunnel.
-    #[must_use]
-    pub fn rtt(&self) -> Duration {
-        self.tunnel.rtt_min()
     }
 
     /// Asks the opener to begin no further request on the flow.

@@ -34,12 +34,12 @@ const INITIAL_DIVISOR: u32 = 64;
 /// One window takes at most this part of the budget.
 const BUDGET_DIVISOR: usize = 16;
 
-/// While less than so many sixteenths of the budget are in use, one backlog can grow to this part of it. Large backlogs stop early, so
-/// that windows stay large. Small ones stop late, so that a busy process still has room for them.
-const BACKLOG_BY_USE: [(usize, usize); 3] = [(6, 8), (8, 32), (14, 256)];
+/// While all backlogs together have less than so many sixteenths of the budget, one can grow to this part of it. So small ones find
+/// room beside large ones. The shares are low, because a reader needs up to twice the memory of its backlog.
+const BACKLOG_SHARES: [(usize, usize); 2] = [(5, 1), (6, 256)];
 
-/// The largest backlog in any budget. A window of HTTP/2 must stay below 2 GiB.
-const BACKLOG_MAX: usize = 1 << 30;
+/// No backlog grows into the last part of the budget, which is kept for new flows.
+const KEPT_DIVISOR: usize = 16;
 
 /// A window grows if the reader takes it within so many round trips. The repair of a lost packet takes two.
 const GROWTH_ROUND_TRIPS: u32 = 4;
@@ -52,6 +52,8 @@ const RTT_FLOOR: Duration = Duration::from_millis(10);
 pub struct Budget {
     limit: usize,
     used: AtomicUsize,
+    /// The part of `used` that backlogs have.
+    in_backlogs: AtomicUsize,
 }
 
 impl Budget {
@@ -61,6 +63,7 @@ impl Budget {
         Arc::new(Self {
             limit,
             used: AtomicUsize::new(0),
+            in_backlogs: AtomicUsize::new(0),
         })
     }
 
@@ -215,7 +218,7 @@ impl Drop for ReceiveWindow {
     }
 }
 
-/// Unread bytes that a reader holds beside its window, so that its other streams can go on. Dropping it frees its part of the budget.
+/// Unread bytes that a reader has taken out of its window, so that its other streams can go on. Dropping it frees its part of the budget.
 #[derive(Debug)]
 pub struct Backlog {
     budget: Arc<Budget>,
@@ -233,28 +236,45 @@ impl Backlog {
     pub fn cover(&mut self, bytes: u32) {
         let budget = &self.budget;
         if bytes <= self.size {
-            budget.release(self.size - bytes);
+            let freed = self.size - bytes;
+            budget.release(freed);
+            budget.in_backlogs.fetch_sub(freed as usize, Ordering::Relaxed);
             self.size = bytes;
             return;
         }
 
-        let room = |&(sixteenths, divisor): &(usize, usize)| {
-            let of_all = (budget.limit / 16 * sixteenths).saturating_sub(budget.used());
-            let of_one = (budget.limit / divisor).min(BACKLOG_MAX);
-            of_all.min(of_one.saturating_sub(self.size as usize))
-        };
-        let room = BACKLOG_BY_USE.iter().map(room).max().unwrap_or_default();
-
-        let growth = u32::try_from(room).unwrap_or(u32::MAX).min(bytes - self.size);
+        let growth = u32::try_from(self.room())
+            .unwrap_or(u32::MAX)
+            .min(bytes - self.size);
         if budget.reserve(growth) {
+            budget.in_backlogs.fetch_add(growth as usize, Ordering::Relaxed);
             self.size += growth;
         }
+    }
+
+    /// The bytes by which it may grow now.
+    fn room(&self) -> usize {
+        let Budget {
+            limit, in_backlogs, ..
+        } = &*self.budget;
+        let in_share = |&(sixteenths, divisor): &(usize, usize)| {
+            let of_all = (limit / 16 * sixteenths).saturating_sub(in_backlogs.load(Ordering::Relaxed));
+            of_all.min((limit / divisor).saturating_sub(self.size as usize))
+        };
+
+        let free = (limit - limit / KEPT_DIVISOR).saturating_sub(self.budget.used());
+        BACKLOG_SHARES
+            .iter()
+            .map(in_share)
+            .max()
+            .unwrap_or_default()
+            .min(free)
     }
 }
 
 impl Drop for Backlog {
     fn drop(&mut self) {
-        self.budget.release(self.size);
+        self.cover(0);
     }
 }
 
@@ -358,19 +378,20 @@ mod tests {
     #[test]
     fn large_backlogs_leave_room_for_small_ones_and_for_flows() {
         let budget = Budget::new(512 * MIB);
-        let mut backlogs: Vec<_> = (0..8).map(|_| budget.backlog()).collect();
+        let mut backlogs: Vec<_> = (0..100).map(|_| budget.backlog()).collect();
         backlogs.iter_mut().for_each(|one| one.cover(u32::MAX));
 
-        let mebibytes: Vec<_> = backlogs.iter().map(|one| one.size() >> 20).collect();
-        assert_eq!(mebibytes, [64, 64, 64, 16, 16, 16, 16, 2]);
+        let mebibytes = [0, 1, 16, 17].map(|number| backlogs[number].size() >> 20);
+        assert_eq!(mebibytes, [160, 2, 2, 0]);
 
-        backlogs.extend((0..500).map(|_| budget.backlog()));
-        backlogs.iter_mut().for_each(|one| one.cover(u32::MAX));
-        assert_eq!(budget.used(), 448 * MIB);
+        // Many idle flows leave a backlog its room, but it leaves them theirs.
+        backlogs.iter_mut().for_each(|one| one.cover(0));
+        let flows: Vec<_> = (0..15_000).map_while(|_| budget.open()).collect();
+        backlogs[0].cover(u32::MAX);
+        assert!(backlogs[0].size() as usize > 64 * MIB);
+        assert_eq!(budget.used(), 480 * MIB);
 
-        backlogs[0].cover(KIB);
-        assert_eq!(budget.used(), 384 * MIB + KIB as usize);
-
+        drop(flows);
         drop(backlogs);
         assert_eq!(budget.used(), 0);
     }

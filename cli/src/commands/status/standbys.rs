@@ -30,11 +30,16 @@ pub(super) fn small_standbys(records: &BrokerRecords) -> Vec<Finding> {
             .map(|export| export.ready_replicas() as usize)
             .sum();
         (ready > 0 && lost > ready).then(|| {
-            let (failed, serving) = (names(&failed), names(&serving));
+            let failed = names(&failed);
+            let serving = names(&serving);
             let message = format!(
                 "{lost} pods have failed in {failed}, and their calls go to only {ready} in {serving}"
             );
-            Finding::warning(service.to_string(), message, cap_advice(&serving))
+            Finding::warning(
+                service.to_string(),
+                message,
+                format!("{}, unless it has that cap", cap_advice(&serving)),
+            )
         })
     });
     limited(findings.collect(), "see `tombolo get exports`")
@@ -88,7 +93,7 @@ mod tests {
     fn a_cap_is_advised_only_while_a_larger_cluster_has_failed() {
         let expected = [
             "warning: shop/checkout: 8 pods have failed in east, and their calls go to only 1 in west; if west is \
-             overloaded, add pods there, or set `tombolo.io/remote-calls-per-pod` of its ServiceExport to two thirds of a pod's workers",
+             overloaded, add pods there, or set `tombolo.io/remote-calls-per-pod` of its ServiceExport to two thirds of a pod's workers, unless it has that cap",
         ];
 
         assert_eq!(lines(8, Readiness::NotReady, Lease::Alive), expected);

@@ -31,7 +31,7 @@ use crate::upstream::{BackendConnection, Route};
 
 /// The flow of a client, once its protocol is known.
 #[derive(Debug)]
-enum Opened {
+enum ClientFlow {
     Bytes(ByteFlow),
     /// The gateway balances its requests.
     Requests(Stream, Version),
@@ -74,7 +74,7 @@ impl Gateway {
         let end = match opened {
             Ok((
                 _permit,
-                Opened::Bytes(ByteFlow {
+                ClientFlow::Bytes(ByteFlow {
                     client,
                     route,
                     connected,
@@ -86,7 +86,7 @@ impl Gateway {
                     () = self.until_reset() => Ok(End::ResetAtDrain),
                 }
             }
-            Ok((_permit, Opened::Requests(stream, version))) => {
+            Ok((_permit, ClientFlow::Requests(stream, version))) => {
                 let end = Box::pin(self.requests(*call).serve(stream, version, &mut record)).await;
                 record.end(end);
                 return None;
@@ -105,7 +105,7 @@ impl Gateway {
         client: Client,
         call: &mut Call,
         record: &mut FlowRecord<'_>,
-    ) -> Result<(Permit, Opened), FlowError> {
+    ) -> Result<(Permit, ClientFlow), FlowError> {
         let process = &self.upstream.process;
         let permit = match Permit::new(process, &self.clients, client.source(call.caller.address)) {
             Ok(permit) => permit,
@@ -116,7 +116,7 @@ impl Gateway {
         let opened = match client {
             Client::Connection(stream) if silence.is_some() => {
                 match detect::protocol(process, stream, valid_requests(), silence).await? {
-                    (stream, Spoken::Http(version)) => Opened::Requests(stream, version),
+                    (stream, Spoken::Http(version)) => ClientFlow::Requests(stream, version),
                     (stream, spoken) => {
                         self.route_client(Client::Connection(stream), spoken == Spoken::Silent, call, record)
                             .await?
@@ -135,7 +135,7 @@ impl Gateway {
         is_silent: bool,
         call: &mut Call,
         record: &mut FlowRecord<'_>,
-    ) -> Result<Opened, FlowError> {
+    ) -> Result<ClientFlow, FlowError> {
         let (route, judged) = match self.allowed_route(call).await {
             Ok(allowed) => allowed,
             Err(error) => return Err(client.refuse(error).await),
@@ -146,13 +146,13 @@ impl Gateway {
 
         let opened = match client {
             Client::Connection(stream) if is_silent => self.open_silent(stream, route, record).await,
-            client => Ok(Opened::Bytes(ByteFlow {
+            client => Ok(ClientFlow::Bytes(ByteFlow {
                 client,
                 route,
                 connected: None,
             })),
         };
-        if !matches!(opened, Ok(Opened::Requests(..))) {
+        if !matches!(opened, Ok(ClientFlow::Requests(..))) {
             record.judge(judged);
         }
         opened
@@ -164,7 +164,7 @@ impl Gateway {
         stream: Stream,
         route: Box<Route>,
         record: &mut FlowRecord<'_>,
-    ) -> Result<Opened, FlowError> {
+    ) -> Result<ClientFlow, FlowError> {
         let connected = self.upstream.connect_flow(&route).await?;
         record.until_connected = None;
 
@@ -173,11 +173,11 @@ impl Gateway {
             () = self.upstream.process.shutdown.deadline_passed() => return Err(FlowError::abandoned()),
         };
         if let Spoken::Http(version) = spoken {
-            return Ok(Opened::Requests(stream, version));
+            return Ok(ClientFlow::Requests(stream, version));
         }
 
         let connected = Box::new(BackendConnection { backend, ..connected });
-        Ok(Opened::Bytes(ByteFlow {
+        Ok(ClientFlow::Bytes(ByteFlow {
             client: Client::Connection(stream),
             route,
             connected: Some(connected),

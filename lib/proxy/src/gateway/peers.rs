@@ -20,7 +20,7 @@ use tombolo_tunnel::{FlowPath, IncomingFlow, Payload, when_woken};
 
 use super::Gateway;
 use super::network_rules::Arrival;
-use super::remote_calls::{self, Opened};
+use super::remote_calls::{self, PeerFlow};
 use super::routing::{ByteFlow, Call, Destination};
 use crate::callee::PortId;
 use crate::changes::Subscription;
@@ -96,7 +96,7 @@ impl Gateway {
         call: &mut Call,
         admission: Result<(), Box<FlowError>>,
         record: &mut FlowRecord<'_>,
-    ) -> Result<(Permit, Opened), FlowError> {
+    ) -> Result<(Permit, PeerFlow), FlowError> {
         let upstream = &self.upstream;
         let permit = match Permit::new(&upstream.process, &self.peers, client.source(call.caller.address)) {
             Ok(permit) => permit,
@@ -120,7 +120,7 @@ impl Gateway {
             Client::Tunnel(flow) if call.destination == Destination::Export => {
                 remote_calls::open(upstream, flow, &call.id, route).await
             }
-            client => Ok(Opened::Bytes(
+            client => Ok(PeerFlow::Bytes(
                 ByteFlow {
                     client,
                     route,
@@ -136,7 +136,7 @@ impl Gateway {
     /// Passes the bytes or the requests of a flow on.
     async fn carry(
         &self,
-        opened: Opened,
+        opened: PeerFlow,
         call: &Call,
         changes: Subscription,
         record: &mut FlowRecord<'_>,
@@ -150,7 +150,7 @@ impl Gateway {
         };
 
         match opened {
-            Opened::Bytes(
+            PeerFlow::Bytes(
                 ByteFlow {
                     client,
                     route,
@@ -169,7 +169,7 @@ impl Gateway {
                 )
                 .await
             }
-            Opened::Requests(flow) => {
+            PeerFlow::Requests(flow) => {
                 let revoked = on_connected(flow.connected.attempt.clone());
                 Box::pin(flow.serve(upstream, &call.id, call.caller.address, record, revoked)).await
             }

@@ -34,7 +34,7 @@ use crate::upstream::{BackendConnection, Route, Upstream};
 
 /// A flow from a tunnel, once its way is known.
 #[derive(Debug)]
-pub(super) enum Opened {
+pub(super) enum PeerFlow {
     /// Its bytes pass unread. It may count against a cap.
     Bytes(ByteFlow, Option<RemoteCall>),
     /// Its requests count against a cap.
@@ -80,7 +80,7 @@ pub(super) async fn open(
     flow: Box<IncomingFlow>,
     id: &PortId,
     route: Box<Route>,
-) -> Result<Opened, FlowError> {
+) -> Result<PeerFlow, FlowError> {
     let snapshot = upstream.process.snapshots.current();
     let counted = match snapshot.and_then(|snapshot| unit(&snapshot, id, route.payload)) {
         Some(Unit::Request) => return open_for_requests(upstream, flow, id, route).await,
@@ -90,7 +90,7 @@ pub(super) async fn open(
 
     let client = Client::Tunnel(flow);
     match counted {
-        Ok(call) => Ok(Opened::Bytes(
+        Ok(call) => Ok(PeerFlow::Bytes(
             ByteFlow {
                 client,
                 route,
@@ -108,7 +108,7 @@ async fn open_for_requests(
     mut flow: Box<IncomingFlow>,
     id: &PortId,
     route: Box<Route>,
-) -> Result<Opened, FlowError> {
+) -> Result<PeerFlow, FlowError> {
     let connected = tokio::select! {
         connected = upstream.connect_flow(&route) => connected,
         () = flow.abandoned() => return Err(FlowError::abandoned()),
@@ -118,7 +118,7 @@ async fn open_for_requests(
         Ok(connected) => {
             let client = Client::Tunnel(flow);
             let connected = Some(Box::new(connected));
-            return Ok(Opened::Bytes(
+            return Ok(PeerFlow::Bytes(
                 ByteFlow {
                     client,
                     route,
@@ -152,7 +152,7 @@ async fn open_for_requests(
     };
 
     Ok(match spoken {
-        Spoken::Http(version) => Opened::Requests(Box::new(ReadFlow {
+        Spoken::Http(version) => PeerFlow::Requests(Box::new(ReadFlow {
             stream,
             version,
             path,
@@ -165,7 +165,7 @@ async fn open_for_requests(
 
             let client = Client::Connection(stream);
             let connected = Some(Box::new(connected));
-            Opened::Bytes(
+            PeerFlow::Bytes(
                 ByteFlow {
                     client,
                     route,

@@ -174,7 +174,7 @@ impl Gateway {
     }
 }
 
-/// Whatever a sidecar would refuse passes as bytes, so that the server decides about it.
+/// Only a valid first request counts as HTTP. A connection with an invalid one passes as bytes, so that the server decides about it.
 pub(super) fn valid_requests() -> Expectation {
     Expectation {
         needs_valid_head: true,

@@ -1,12 +1,21 @@
-//! The HTTP/2 servers at which a client has running requests. They must answer before the client's keepalive ping is answered.
+//! The HTTP/2 servers at which a client has running requests. Its keepalive ping is answered when one of them has answered.
+//!
+//! If all are silent, the client's own timeout ends its connection. If only some are, that would end the healthy calls too. So this
+//! process ends the connections to the silent ones, as a client with a connection to each server would.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::upstream::connection::Prober;
+
+/// A ping does not say how long its client waits. This is the default of gRPC's libraries.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The servers of one client.
 #[derive(Debug, Default)]
@@ -41,17 +50,23 @@ impl BusyServers {
         self.servers.lock().is_empty()
     }
 
-    /// Resolves when each present server has answered a probe, or has no request of the client any more.
-    pub(super) async fn answered(&self) {
+    /// Probes each present server. Cancels `answered` at the first answer, or when none has a request of the client any more.
+    pub(super) async fn probe(&self, answered: &CancellationToken) {
         let servers = self.servers.lock().clone();
+        let overdue = async || {
+            answered.cancelled().await;
+            sleep(KEEPALIVE_TIMEOUT).await;
+        };
 
         join_all(servers.iter().map(async |(server, _)| {
             tokio::select! {
-                () = server.answered() => {}
+                () = server.answered() => answered.cancel(),
                 () = self.until_idle(server) => {}
+                () = overdue() => server.end(),
             }
         }))
         .await;
+        answered.cancel();
     }
 
     async fn until_idle(&self, server: &Arc<Prober>) {

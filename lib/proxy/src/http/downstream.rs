@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use super::busy_servers::BusyServers;
 use super::role::{Public, Role};
@@ -79,7 +80,12 @@ impl Servers for Arc<Downstream> {
 
     fn probe(&self) -> BoxFuture<'static, ()> {
         let downstream = Arc::clone(self);
-        Box::pin(async move { downstream.busy_servers.answered().await })
+        let answered = CancellationToken::new();
+        let answer = Box::pin(answered.clone().cancelled_owned());
+
+        // The probes of silent servers go on after the answer. They end with the client's requests.
+        tokio::spawn(async move { downstream.busy_servers.probe(&answered).await });
+        answer
     }
 }
 

@@ -69,7 +69,7 @@ impl GatewayClient {
 }
 
 impl Role {
-    /// The only backend of the client, if this process stands in front of a server. It then chooses and repeats nothing.
+    /// The server behind an inbound sidecar or a receiving gateway. Such a proxy chooses no endpoint, and repeats no request.
     pub(super) fn application(&self) -> Option<&Arc<Endpoint>> {
         match self {
             Self::Inbound(application) | Self::Receiver(application, _) => Some(application),

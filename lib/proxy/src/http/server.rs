@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep, timeout};
 use tombolo_daemon::seam::net::Stream;
 use tombolo_tunnel::{Gathered, when_woken};
@@ -23,6 +24,7 @@ use crate::codec::h1::body::BodyDecoder;
 use crate::codec::h1::connection::{HeadError, Reader, Writer, join, split};
 use crate::codec::h1::head::{Connection, Malformed};
 use crate::codec::h2::body::Receiver;
+use crate::codec::h2::budgeted::Eviction;
 use crate::codec::h2::keepalive::KeepaliveFilter;
 use crate::codec::h2::small_frames::BatchReader;
 use crate::codec::h2::{self as convert, of_h2};
@@ -224,6 +226,14 @@ fn report_refusal(handler: &impl Handler, reason: &Malformed) {
     upstream.process.warn(line);
 }
 
+fn report_eviction(session: &Session) {
+    let Session { upstream, client, .. } = session;
+    let reason = "its server does not read it, and the memory for unread data is used up; see `buffer_mib` under [gateway]";
+    upstream
+        .process
+        .warn(|suppressed| tracing::warn!(%client, reason, suppressed, "upload reset"));
+}
+
 /// Ends a connection after its last response.
 async fn end(mut reader: Reader, mut writer: Writer) -> io::Result<()> {
     writer.end().await?;
@@ -265,7 +275,13 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
         let mut used = session.upstream.process.now();
 
         loop {
-            let next = poll_fn(|cx| uploads.poll_accept(cx, &mut connection, || gathered.take_received()));
+            let next = poll_fn(|cx| {
+                let accepted = connection.poll_accept(cx);
+                if accepted.is_pending() {
+                    uploads.on_pending(cx, || gathered.take_received());
+                }
+                accepted
+            });
 
             tokio::select! {
                 // GOAWAY must precede the refusal of a stream, so that its client repeats it on a new connection.
@@ -277,9 +293,11 @@ async fn serve_http2(handler: impl Handler, stream: Stream) -> io::Result<()> {
                     let (request, respond) = accepted.map_err(of_h2)?;
                     let handler = Arc::clone(&handler);
                     used = session.upstream.process.now();
-                    let request = request.map(|body| uploads.begin(&mut connection, body));
+                    let (head, body) = request.into_parts();
+                    let (body, eviction) = uploads.begin(&mut connection, body);
+                    let request = http::Request::from_parts(head, body);
                     // The runtime moves the future of a task several times.
-                    tokio::spawn(boxed(|| serve_stream(handler, request, respond)));
+                    tokio::spawn(boxed(|| serve_stream(handler, request, respond, eviction)));
                     continue;
                 }
                 () = &mut check => {
@@ -315,6 +333,7 @@ async fn serve_stream(
     handler: Arc<impl Handler>,
     request: http::Request<Receiver>,
     respond: h2::server::SendResponse<Bytes>,
+    eviction: Option<Eviction>,
 ) {
     let stall_max = handler
         .session()
@@ -330,15 +349,22 @@ async fn serve_stream(
         reply.answer(answer, head.is("HEAD")).await
     } else {
         let body = Body::Http2(request.into_body());
-        handler
-            .serve(&mut Exchange {
-                head,
-                body,
-                reply,
-                remote_call: None,
-            })
-            .await
-            .map(drop)
+        let mut exchange = Exchange {
+            head,
+            body,
+            reply,
+            remote_call: None,
+        };
+
+        tokio::select! {
+            biased;
+            served = handler.serve(&mut exchange) => served.map(drop),
+            Some(Ok(())) = OptionFuture::from(eviction) => {
+                exchange.reply.reset(h2::Reason::ENHANCE_YOUR_CALM);
+                report_eviction(handler.session());
+                Ok(())
+            }
+        }
     };
 
     if let Err(error) = served {

@@ -1,24 +1,21 @@
 //! Bounds the memory for the request bodies of one HTTP/2 client.
 
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::task::Context;
 
 use bytes::Bytes;
 use h2::RecvStream;
-use h2::server::{Builder, Connection, SendResponse};
+use h2::server::{Builder, Connection};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tombolo_daemon::connection_limit::source_of;
 
 use super::downstream::Session;
 use super::role::Role;
 use crate::codec::h2::body::Receiver;
-use crate::codec::h2::budgeted::{BudgetedWindow, ROOM_MIN};
+use crate::codec::h2::budgeted::{BudgetedUploads, Eviction};
 use crate::codec::h2::settings::{self, GATEWAY_WINDOW_OF_STREAM, WINDOW_OF_STREAM};
 use crate::codec::h2::small_frames::Bodies;
 use crate::codec::h2::windows::{Sizes, Windows};
-
-type Accepted = Result<(http::Request<RecvStream>, SendResponse<Bytes>), h2::Error>;
 
 /// The running requests with a body, and the rule for their windows.
 #[derive(Debug)]
@@ -26,7 +23,7 @@ pub(super) enum Uploads {
     /// The connection of a sidecar has room for all its streams.
     Sidecar,
     /// All clients of a gateway share its budget.
-    Gateway(Bodies, BudgetedWindow),
+    Gateway(BudgetedUploads),
     /// Each client of the edge has a budget. The sizes are the announced ones.
     Edge(Bodies, Windows, Sizes),
 }
@@ -35,21 +32,18 @@ impl Uploads {
     /// The uploads of a new connection, and the settings with which it begins.
     pub(super) fn of(session: &Session) -> (Self, Builder) {
         let streams_max = session.downstream.streams_max.load(Ordering::Relaxed);
-        let of_gateway = |window_of_stream, rtt| {
-            let mut settings = settings::server(window_of_stream, streams_max);
-            settings.initial_connection_window_size(ROOM_MIN);
-
-            let window = BudgetedWindow::new(&session.upstream.process.budget, rtt);
-            (Self::Gateway(Bodies::default(), window), settings)
+        let of_gateway = |window| {
+            let uploads = BudgetedUploads::new(&session.upstream.process.budget);
+            (Self::Gateway(uploads), settings::server(window, streams_max))
         };
 
         match &session.downstream.role {
             Role::Outbound | Role::Inbound(_) => {
                 (Self::Sidecar, settings::server(WINDOW_OF_STREAM, streams_max))
             }
-            Role::Gateway(_) => of_gateway(GATEWAY_WINDOW_OF_STREAM, Duration::ZERO),
+            Role::Gateway(_) => of_gateway(GATEWAY_WINDOW_OF_STREAM),
             // The callers of other clusters are far, so an upload needs a large window.
-            Role::Receiver(_, flow) => of_gateway(WINDOW_OF_STREAM, flow.rtt()),
+            Role::Receiver(..) => of_gateway(WINDOW_OF_STREAM),
             Role::Edge(public) => {
                 let windows = Windows::new(public.windows.clone(), source_of(session.client.ip()));
                 (
@@ -68,31 +62,13 @@ impl Uploads {
         }
     }
 
-    /// Drives `connection` until its next request. `take_received` returns the bytes that it has read since the last call.
-    pub(super) fn poll_accept(
-        &mut self,
-        cx: &mut Context<'_>,
-        connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
-        take_received: impl FnOnce() -> usize,
-    ) -> Poll<Option<Accepted>> {
-        // The window shrinks first. Otherwise `h2` would announce the room that ended uploads have freed.
-        if let Self::Gateway(bodies, window) = self
-            && let Some(size) = window.update(0, || bodies.unread())
-        {
-            connection.set_target_window_size(size);
-        }
-
-        let accepted = connection.poll_accept(cx);
+    /// The connection has no further request now. `take_received` returns the bytes that it has read since the last call.
+    pub(super) fn on_pending(&mut self, cx: &Context<'_>, take_received: impl FnOnce() -> usize) {
         match self {
-            Self::Gateway(bodies, window) if accepted.is_pending() => {
-                if let Some(size) = window.update(take_received(), || bodies.unread()) {
-                    connection.set_target_window_size(size);
-                }
-            }
-            Self::Edge(bodies, ..) if accepted.is_pending() => bodies.finish_batch(cx),
-            _ => {}
+            Self::Sidecar => {}
+            Self::Gateway(uploads) => uploads.count(take_received()),
+            Self::Edge(bodies, ..) => bodies.finish_batch(cx),
         }
-        accepted
     }
 
     /// Makes room for the `body` of a new request, which counts until the result is dropped.
@@ -100,11 +76,14 @@ impl Uploads {
         &mut self,
         connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
         body: RecvStream,
-    ) -> Receiver {
+    ) -> (Receiver, Option<Eviction>) {
         let (bodies, windows, announced) = match self {
-            _ if body.is_end_stream() => return Receiver::new(body),
-            Self::Sidecar => return Receiver::new(body),
-            Self::Gateway(bodies, _) => return bodies.add(body),
+            _ if body.is_end_stream() => return (Receiver::new(body), None),
+            Self::Sidecar => return (Receiver::new(body), None),
+            Self::Gateway(uploads) => {
+                let (receiver, eviction) = uploads.add(body);
+                return (receiver, Some(eviction));
+            }
             Self::Edge(bodies, windows, announced) => (bodies, windows, announced),
         };
         let receiver = bodies.add(body);
@@ -122,6 +101,6 @@ impl Uploads {
             announced.of_stream = sizes.of_stream;
         }
 
-        receiver
+        (receiver, None)
     }
 }

@@ -40,7 +40,10 @@ fn a_client_keeps_its_connection_to_the_server() {
 #[test]
 #[ignore = "needs other programs and a network namespace; `make e2e` runs it"]
 fn a_keepalive_notices_a_frozen_server() {
-    run(&[stalls::a_ping_is_answered_only_while_the_server_runs]);
+    run(&[
+        stalls::a_ping_is_answered_only_while_the_server_runs,
+        stalls::a_frozen_pod_loses_only_its_own_streams,
+    ]);
 }
 
 #[test]

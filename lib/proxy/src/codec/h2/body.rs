@@ -1,5 +1,6 @@
 //! A body that arrives over HTTP/2.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
@@ -42,8 +43,9 @@ struct WatchedInbox {
 struct Inbox {
     stream: h2::RecvStream,
     /// Data that has arrived while the other side was not ready. It still counts against the stream's window.
-    gathered: BytesMut,
-    /// The bytes of the last part. They count against the window until the reader asks for more, because it may still hold them.
+    /// It is kept in parts, because a part of one large buffer would keep all of that in memory.
+    gathered: VecDeque<BytesMut>,
+    /// The bytes of the last part. The reader may hold them until it asks for more.
     lent: usize,
     /// How the data ends after `gathered`.
     end: Option<io::Result<()>>,
@@ -107,12 +109,10 @@ impl Gatherer {
         self.0.strong_count() > 0
     }
 
-    /// The bytes of the body that count against its window.
+    /// The bytes of the body that have arrived, and that its reader has not passed on.
     pub(super) fn unread(&self) -> usize {
         let watched = self.0.upgrade();
-        watched.map_or(0, |watched| {
-            watched.lock().inbox.stream.flow_control().used_capacity()
-        })
+        watched.map_or(0, |watched| watched.lock().inbox.unread())
     }
 
     /// Joins the frames that wait now. Their arrival has woken the reader already.
@@ -128,7 +128,7 @@ impl Inbox {
     fn new(stream: h2::RecvStream) -> Self {
         Self {
             stream,
-            gathered: BytesMut::new(),
+            gathered: VecDeque::new(),
             lent: 0,
             end: None,
         }
@@ -139,33 +139,26 @@ impl Inbox {
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Frame>>> {
-        self.release_lent()?;
+        self.lent = 0;
         if let Some(data) = ready!(self.poll_data(cx))? {
             self.lent = data.len();
-            // Nobody asks for more after the last part.
-            if self.is_over() {
-                self.release_lent()?;
-            }
-            return Poll::Ready(Ok(Some(Frame::Data(data))));
+            let released = self.stream.flow_control().release_capacity(data.len());
+            return Poll::Ready(released.map(|()| Some(Frame::Data(data))).map_err(of_h2));
         }
 
         let trailers = ready!(self.stream.poll_trailers(cx)).map_err(of_h2)?;
         Poll::Ready(Ok(trailers.map(|trailers| Frame::Trailers(from_map(&trailers)))))
     }
 
-    fn release_lent(&mut self) -> io::Result<()> {
-        match std::mem::take(&mut self.lent) {
-            0 => Ok(()),
-            lent => self.stream.flow_control().release_capacity(lent).map_err(of_h2),
-        }
+    fn unread(&mut self) -> usize {
+        // The reader asks for nothing after the last part, so that part would count for ever.
+        let lent = if self.is_over() { 0 } else { self.lent };
+        lent + self.stream.flow_control().used_capacity()
     }
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
-        if self.gathered.len() > PART_MAX {
-            return Poll::Ready(Ok(Some(self.gathered.split_to(PART_MAX).freeze())));
-        }
-        if !self.gathered.is_empty() {
-            return Poll::Ready(Ok(Some(std::mem::take(&mut self.gathered).freeze())));
+        if let Some(part) = self.gathered.pop_front() {
+            return Poll::Ready(Ok(Some(part.freeze())));
         }
 
         Poll::Ready(match self.end.take() {
@@ -179,7 +172,11 @@ impl Inbox {
             && let Poll::Ready(next) = self.stream.poll_data(cx)
         {
             match next {
-                Some(Ok(data)) => self.gathered.extend_from_slice(&data),
+                Some(Ok(data)) if data.is_empty() => {}
+                Some(Ok(data)) => match self.gathered.back_mut() {
+                    Some(part) if part.len() + data.len() <= PART_MAX => part.extend_from_slice(&data),
+                    _ => self.gathered.push_back(BytesMut::from(&data[..])),
+                },
                 Some(Err(error)) => self.end = Some(Err(of_h2(error))),
                 None => self.end = Some(Ok(())),
             }

@@ -1,4 +1,4 @@
-//! Delays the answer to a client's keepalive ping until its servers have answered.
+//! Delays the answer to a client's keepalive ping until one of its servers has answered.
 //!
 //! `h2` answers each PING at once, so the client would never notice a frozen server. This filter gives the frame an unknown type,
 //! which `h2` ignores, and inserts the original later. The client's own timeout then decides, as in a direct connection.
@@ -35,7 +35,7 @@ pub(crate) trait Servers: Send + Unpin + Debug {
     /// Whether requests of the client are running there.
     fn are_busy(&self) -> bool;
 
-    /// Resolves when they have answered.
+    /// Resolves when the ping may be answered.
     fn probe(&self) -> BoxFuture<'static, ()>;
 }
 

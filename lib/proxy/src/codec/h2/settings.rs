@@ -24,6 +24,9 @@ const WINDOW_OF_CONNECTION: u32 = STREAMS_MAX * WINDOW_OF_STREAM;
 /// share of frames that arrive after a refusal, so a smaller budget would run out.
 const SMALL_FRAMES_MAX: usize = WINDOW_OF_CONNECTION as usize;
 
+/// Each request to a backend may queue this part of a window: one frame at a gateway.
+const SEND_BUFFER_DIVISOR: usize = 4;
+
 /// `h2` refuses a larger head without a reason. So this is above the limit that the proxy checks and names.
 const HEADER_LIST_MAX: u32 = 2 * HEAD_MAX as u32;
 
@@ -71,6 +74,8 @@ pub(crate) fn client(window: u32) -> h2::client::Builder {
     builder
         .initial_window_size(window)
         .initial_connection_window_size(STREAMS_MAX * window)
+        // An upload that waits for the connection stays in its own window, where a gateway counts it.
+        .max_send_buffer_size(window as usize / SEND_BUFFER_DIVISOR)
         // Each response joins its waiting frames. Any budget would run out through cancelled calls.
         .data_frame_budget(usize::MAX)
         // Requests wait until the server has said how many it takes. Otherwise it would refuse those of a

@@ -56,11 +56,6 @@ impl Bodies {
         self.gatherers.len()
     }
 
-    /// The bytes that have arrived for the running bodies, and that their servers have not taken.
-    pub(crate) fn unread(&self) -> usize {
-        self.gatherers.iter().map(Gatherer::unread).sum()
-    }
-
     /// Joins the frames of a full batch, and lets the connection read on. Call it whenever the connection has
     /// no further request.
     pub(crate) fn finish_batch(&self, cx: &Context<'_>) {

@@ -278,7 +278,7 @@ impl Steps<'_, '_> {
         }
     }
 
-    /// Sends the response to the client. Returns false if it was cut off, and the client was told so.
+    /// Sends the response to the client. Returns false if the body has broken off; the client then gets an error.
     async fn pass_on(
         &self,
         response: &mut ResponseHead,

@@ -63,7 +63,14 @@ impl Driver {
             if received > 0 {
                 self.probes.on_received();
             }
-            self.probes.send(cx, &mut self.connection, self.options.window);
+            if self
+                .probes
+                .send(cx, &mut self.connection, self.options.window)
+                .is_break()
+            {
+                self.report_going_away(true);
+                return Poll::Ready(Ok(()));
+            }
 
             next_window = self.grow(received).or(next_window);
             // It fails while the server has not acknowledged the last change.

@@ -3,6 +3,7 @@
 //! Another proxy gets a PING, and asks its own server before it answers. An application gets unchanged SETTINGS, which it must
 //! acknowledge too. A gRPC server ends a connection after three pings that its policy forbids, but it counts no settings.
 
+use std::ops::ControlFlow;
 use std::task::{Context, Poll};
 
 use h2::client::Connection;
@@ -14,15 +15,21 @@ use tombolo_tunnel::Gathered;
 /// The sender of a question. It is dropped for the answer.
 type Question = oneshot::Sender<()>;
 
+#[derive(Debug)]
+enum Message {
+    Ask(Question),
+    End,
+}
+
 /// Asks the task of one connection for a sign of life of its server.
 #[derive(Debug)]
-pub(crate) struct Prober(mpsc::UnboundedSender<Question>);
+pub(crate) struct Prober(mpsc::UnboundedSender<Message>);
 
 /// The other end, in the task of the connection.
 #[derive(Debug)]
 pub(super) struct Probes {
-    new: mpsc::UnboundedReceiver<Question>,
-    /// Each client has one open question at most.
+    new: mpsc::UnboundedReceiver<Message>,
+    /// A client asks once a second at most, and gives up a question when its requests have ended.
     open: Vec<Question>,
     /// Set if the server is a proxy.
     pings: Option<PingPong>,
@@ -32,9 +39,15 @@ impl Prober {
     /// Resolves when the server has sent something, or the connection has ended.
     pub(crate) async fn answered(&self) {
         let (question, answer) = oneshot::channel();
-        if self.0.send(question).is_ok() {
+        if self.0.send(Message::Ask(question)).is_ok() {
             answer.await.unwrap_or_default();
         }
+    }
+
+    /// Ends the connection, so that its requests fail.
+    pub(crate) fn end(&self) {
+        // An error means that it has ended already.
+        drop(self.0.send(Message::End));
     }
 }
 
@@ -56,14 +69,17 @@ impl Probes {
         self.open.clear();
     }
 
-    /// Sends a probe for new questions. `window` is the present window of the connection's responses.
+    /// Sends a probe for new questions. `window` is the present window of the connection's responses. Breaks if the connection must end.
     pub(super) fn send(
         &mut self,
         cx: &mut Context<'_>,
         connection: &mut Connection<Gathered<Stream>>,
         window: u32,
-    ) {
-        while let Poll::Ready(Some(question)) = self.new.poll_recv(cx) {
+    ) -> ControlFlow<()> {
+        while let Poll::Ready(Some(message)) = self.new.poll_recv(cx) {
+            let Message::Ask(question) = message else {
+                return ControlFlow::Break(());
+            };
             self.open.retain(|question| !question.is_closed());
             self.open.push(question);
 
@@ -80,5 +96,6 @@ impl Probes {
             }
             cx.waker().wake_by_ref();
         }
+        ControlFlow::Continue(())
     }
 }

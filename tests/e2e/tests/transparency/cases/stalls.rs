@@ -2,16 +2,19 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use h2::client::{ResponseFuture, SendRequest};
-use h2::{Ping, PingPong, SendStream};
+use h2::{Ping, PingPong, Reason, SendStream};
 use http::{Request, Response};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tombolo_test_support::{HANG_LIMIT, within};
 
@@ -25,15 +28,21 @@ const KEEPALIVE_TIME: Duration = Duration::from_secs(2);
 /// The size of a stalled upload is above all windows on its way.
 static UPLOAD: [u8; 4 << 20] = [0; 4 << 20];
 
-/// The manual's worst case for a gateway with few connections, in MiB.
-const MEMORY_MAX: usize = 512 + 64;
+const CHANNELS: usize = 20;
+const UPLOADS: usize = 250;
+
+/// The manual's worst case, in MiB, for the gateways of the client and of the server. The first has all requests open at once, and
+/// keeps the start of each for another try.
+const MEMORY_MAX: [usize; 2] = [512 + 64 + CHANNELS * UPLOADS * 100 / 1024, 512 + 64];
 
 /// What the server does and has seen.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 struct Server {
     is_frozen: watch::Sender<bool>,
     /// The calls to `/stall`, which it neither reads nor answers.
     stalled: watch::Sender<usize>,
+    /// It reads so many other uploads at once.
+    workers: Arc<Semaphore>,
 }
 
 /// A gRPC client.
@@ -50,7 +59,7 @@ pub(super) fn a_ping_is_answered_only_while_the_server_runs(lab: &mut Lab) -> Ch
 
     Box::new(move |lab| {
         let run = async |service: &Service| {
-            let server = Server::start(service).await;
+            let server = Server::start(service.servers[0]).await;
             let mut channel = Channel::open(lab.address(service)).await;
             channel.stall(&[]).await;
             server.until_stalled(1).await;
@@ -79,6 +88,53 @@ pub(super) fn a_ping_is_answered_only_while_the_server_runs(lab: &mut Lab) -> Ch
     })
 }
 
+pub(super) fn a_frozen_pod_loses_only_its_own_streams(lab: &mut Lab) -> Check {
+    let service = lab.service(Way::One, "grpc", 2);
+
+    Box::new(move |lab| {
+        let run = async {
+            let [healthy, frozen] = [
+                Server::start(service.servers[0]).await,
+                Server::start(service.servers[1]).await,
+            ];
+            let mut channel = Channel::open(lab.address(&service)).await;
+            let stalled = |server: &Server| *server.stalled.borrow();
+
+            while stalled(&healthy) == 0 || stalled(&frozen) == 0 {
+                let next = [stalled(&healthy) + 1, stalled(&frozen) + 1];
+                channel.stall(&[]).await;
+                tokio::select! {
+                    () = healthy.until_stalled(next[0]) => {}
+                    () = frozen.until_stalled(next[1]) => {}
+                }
+            }
+
+            frozen.is_frozen.send_replace(true);
+            sleep(KEEPALIVE_TIME).await;
+            let ping = timeout(5 * KEEPALIVE_TIME, channel.pings.ping(Ping::opaque())).await;
+            assert!(
+                ping.is_ok_and(|pong| pong.is_ok()),
+                "the healthy pod answers for the channel"
+            );
+
+            let mut open: FuturesUnordered<_> =
+                channel.stalled.iter_mut().map(|(response, _)| response).collect();
+            for _ in 0..stalled(&frozen) {
+                drop(open.next().await);
+            }
+            assert!(
+                timeout(KEEPALIVE_TIME, open.next()).await.is_err(),
+                "the other streams go on"
+            );
+        };
+
+        let limited = async { timeout(HANG_LIMIT, run).await };
+        runtime()
+            .block_on(limited)
+            .expect("the streams of the frozen pod end");
+    })
+}
+
 pub(super) fn a_stalled_upload_stops_no_other_call(lab: &mut Lab) -> Check {
     let services = [
         lab.service(Way::Direct, "grpc", 1),
@@ -88,7 +144,7 @@ pub(super) fn a_stalled_upload_stops_no_other_call(lab: &mut Lab) -> Check {
 
     Box::new(move |lab| {
         let run = async |service: &Service| {
-            let server = Server::start(service).await;
+            let server = Server::start(service.servers[0]).await;
             let mut channel = Channel::open(lab.address(service)).await;
 
             for count in 1..=20 {
@@ -96,16 +152,17 @@ pub(super) fn a_stalled_upload_stops_no_other_call(lab: &mut Lab) -> Check {
                 server.until_stalled(count).await;
                 channel.call().await;
             }
+
+            // Most of these wait unread for a worker, and must not keep the others from theirs.
+            join_all((0..100).map(|_| channel.upload(3 << 19))).await;
         };
 
-        let all = async { timeout(HANG_LIMIT, join_all(services.iter().map(run))).await };
+        let all = async { timeout(2 * HANG_LIMIT, join_all(services.iter().map(run))).await };
         runtime().block_on(all).expect("all calls are answered");
     })
 }
 
 pub(super) fn gateways_bound_and_return_their_memory(lab: &mut Lab) -> Check {
-    const CHANNELS: usize = 20;
-    const UPLOADS: usize = 250;
     let service = capped(lab);
 
     Box::new(move |lab| {
@@ -113,22 +170,45 @@ pub(super) fn gateways_bound_and_return_their_memory(lab: &mut Lab) -> Check {
         let before = lab.gateway_memory("VmRSS:");
         let runtime = runtime();
 
+        let resets = watch::Sender::new(Vec::new());
         let stall = async {
-            let server = Server::start(&service).await;
-            let mut channels = Vec::new();
-            for number in 1..=CHANNELS {
-                let mut channel = Channel::open(address).await;
+            let server = Server::start(service.servers[0]).await;
+            for _ in 0..CHANNELS {
+                let channel = Channel::open(address).await;
                 for _ in 0..UPLOADS {
-                    channel.stall(&UPLOAD).await;
+                    let (response, stream) = channel.begin("/stall", &UPLOAD).await;
+                    let resets = resets.clone();
+                    tokio::spawn(async move {
+                        let _open = stream;
+                        let reason = response.await.err().and_then(|error| error.reason());
+                        resets.send_modify(|resets| resets.push(reason));
+                    });
                 }
-                server.until_stalled(number * UPLOADS).await;
-                channels.push(channel);
             }
+
+            // The buffers cannot hold so many megabytes, so the gateways reset most uploads.
+            let mut seen = resets.subscribe();
+            drop(
+                seen.wait_for(|resets| resets.len() >= CHANNELS * UPLOADS / 2)
+                    .await,
+            );
+            assert!(
+                resets
+                    .borrow()
+                    .iter()
+                    .all(|reason| *reason == Some(Reason::ENHANCE_YOUR_CALM)),
+                "{:?}",
+                resets.borrow()
+            );
+            server.until_stalled(UPLOADS).await;
 
             // The memory is full when a second adds nothing.
             let mut last = [0; 2];
             while std::mem::replace(&mut last, lab.gateway_memory("VmHWM:")) != last {
-                assert!(last.iter().all(|size| *size <= MEMORY_MAX), "{last:?} MiB");
+                assert!(
+                    last.iter().zip(MEMORY_MAX).all(|(size, most)| *size <= most),
+                    "{last:?} MiB"
+                );
                 sleep(Duration::from_secs(1)).await;
             }
             println!("the gateways have grown from {before:?} to {last:?} MiB");
@@ -163,11 +243,13 @@ fn runtime() -> Runtime {
 }
 
 impl Server {
-    async fn start(service: &Service) -> Self {
-        let listener = TcpListener::bind(service.servers[0])
-            .await
-            .expect("the address is free");
-        let server = Self::default();
+    async fn start(address: SocketAddr) -> Self {
+        let listener = TcpListener::bind(address).await.expect("the address is free");
+        let server = Self {
+            is_frozen: watch::Sender::new(false),
+            stalled: watch::Sender::new(0),
+            workers: Arc::new(Semaphore::new(4)),
+        };
 
         let accepting = server.clone();
         tokio::spawn(async move {
@@ -187,10 +269,11 @@ impl Server {
     }
 
     async fn serve(self, stream: TcpStream) -> anyhow::Result<()> {
-        // These are the windows of Go's server: unread uploads stop other calls only when they hold 4 MiB.
+        // As in a gRPC server, unread uploads stop no other call.
         let mut settings = h2::server::Builder::new();
         let mut connection = settings
-            .initial_connection_window_size(4 << 20)
+            .initial_connection_window_size(1 << 30)
+            .max_pending_accept_reset_streams(1_000)
             .handshake(stream)
             .await?;
         let mut is_frozen = self.is_frozen.subscribe();
@@ -211,7 +294,7 @@ impl Server {
                 unanswered.push((request, respond));
                 self.stalled.send_modify(|count| *count += 1);
             } else {
-                tokio::spawn(answer(request.into_body(), respond));
+                tokio::spawn(answer(request.into_body(), respond, Arc::clone(&self.workers)));
             }
         }
     }
@@ -220,7 +303,9 @@ impl Server {
 async fn answer(
     mut body: h2::RecvStream,
     mut respond: h2::server::SendResponse<Bytes>,
+    workers: Arc<Semaphore>,
 ) -> anyhow::Result<()> {
+    let _worker = workers.acquire().await?;
     while let Some(data) = body.data().await.transpose()? {
         body.flow_control().release_capacity(data.len())?;
     }
@@ -264,7 +349,11 @@ impl Channel {
 
     /// Uploads 200 KB, and expects an answer.
     async fn call(&self) {
-        let (response, _stream) = self.begin("/call", &UPLOAD[..200_000]).await;
+        self.upload(200_000).await;
+    }
+
+    async fn upload(&self, size: usize) {
+        let (response, _stream) = self.begin("/call", &UPLOAD[..size]).await;
         let response = response.await.expect("the server answers");
         assert_eq!(response.headers()["grpc-status"], "0", "{response:?}");
     }
