@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -61,8 +61,8 @@ where
 pub(crate) trait ReadFilter<T: AsyncRead + Unpin>: Send + Unpin + Debug {
     fn read(&mut self, io: &mut T, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>>;
 
-    /// The layer passes a write on.
-    fn on_write(&mut self) {}
+    /// The layer has written so many bytes.
+    fn on_written(&mut self, _bytes: usize) {}
 }
 
 /// Reads from `io` through `filter`, and passes all writes on.
@@ -152,8 +152,9 @@ impl<T: AsyncRead + Unpin, F: ReadFilter<T>> AsyncRead for Layer<T, F> {
 
 impl<T: AsyncRead + AsyncWrite + Unpin, F: ReadFilter<T>> AsyncWrite for Layer<T, F> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.filter.on_write();
-        Pin::new(&mut self.io).poll_write(cx, bytes)
+        let written = ready!(Pin::new(&mut self.io).poll_write(cx, bytes))?;
+        self.filter.on_written(written);
+        Poll::Ready(Ok(written))
     }
 
     /// TLS hands over many records at once. Without this, each would take a system call.
@@ -162,8 +163,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin, F: ReadFilter<T>> AsyncWrite for Layer<T
         cx: &mut Context<'_>,
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.filter.on_write();
-        Pin::new(&mut self.io).poll_write_vectored(cx, bytes)
+        let written = ready!(Pin::new(&mut self.io).poll_write_vectored(cx, bytes))?;
+        self.filter.on_written(written);
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -51,18 +51,22 @@ impl BusyServers {
     }
 
     /// Probes each present server. Cancels `answered` at the first answer, or when none has a request of the client any more.
-    pub(super) async fn probe(&self, answered: &CancellationToken) {
+    /// Silent servers lose their connections only if the ping surely `is_keepalive`.
+    pub(super) async fn probe(&self, answered: &CancellationToken, is_keepalive: bool) {
         let servers = self.servers.lock().clone();
         let overdue = async || {
             answered.cancelled().await;
-            sleep(KEEPALIVE_TIMEOUT).await;
+            if is_keepalive {
+                sleep(KEEPALIVE_TIMEOUT).await;
+            }
+            is_keepalive
         };
 
         join_all(servers.iter().map(async |(server, _)| {
             tokio::select! {
                 () = server.answered() => answered.cancel(),
                 () = self.until_idle(server) => {}
-                () = overdue() => server.end(),
+                must_end = overdue() => if must_end { server.end() },
             }
         }))
         .await;

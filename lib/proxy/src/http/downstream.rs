@@ -78,13 +78,13 @@ impl Servers for Arc<Downstream> {
         !self.busy_servers.is_empty()
     }
 
-    fn probe(&self) -> BoxFuture<'static, ()> {
+    fn probe(&self, is_repeated: bool) -> BoxFuture<'static, ()> {
         let downstream = Arc::clone(self);
         let answered = CancellationToken::new();
         let answer = Box::pin(answered.clone().cancelled_owned());
 
         // The probes of silent servers go on after the answer. They end with the client's requests.
-        tokio::spawn(async move { downstream.busy_servers.probe(&answered).await });
+        tokio::spawn(async move { downstream.busy_servers.probe(&answered, is_repeated).await });
         answer
     }
 }

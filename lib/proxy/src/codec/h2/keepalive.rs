@@ -35,8 +35,9 @@ pub(crate) trait Servers: Send + Unpin + Debug {
     /// Whether requests of the client are running there.
     fn are_busy(&self) -> bool;
 
-    /// Resolves when the ping may be answered.
-    fn probe(&self) -> BoxFuture<'static, ()>;
+    /// Resolves when the ping may be answered. It `is_repeated` if the client has got nothing but the answer to its last one.
+    /// Only a keepalive does that: Python's and C++'s gRPC also measure the link some seconds after data.
+    fn probe(&self, is_repeated: bool) -> BoxFuture<'static, ()>;
 }
 
 /// Filters the bytes of one client.
@@ -45,6 +46,8 @@ pub(crate) struct KeepaliveFilter<S> {
     servers: Option<S>,
     scanner: FrameScanner,
     written_at: Instant,
+    /// The bytes that the client has got since its last delayed ping.
+    written: usize,
     /// The bytes so far of a ping that is being hidden.
     hidden: Vec<u8>,
     /// Whole pings that wait for `answer`.
@@ -60,6 +63,7 @@ impl<S: Servers> KeepaliveFilter<S> {
             servers,
             scanner: FrameScanner::new(),
             written_at: Instant::now(),
+            written: 0,
             hidden: Vec::new(),
             delayed: Vec::new(),
             answer: None,
@@ -103,8 +107,9 @@ impl<S: Servers> KeepaliveFilter<S> {
         }
 
         self.delayed.append(&mut self.hidden);
+        let is_repeated = std::mem::take(&mut self.written) == PING_BYTES;
         if self.answer.is_none() {
-            self.answer = self.servers.as_ref().map(Servers::probe);
+            self.answer = self.servers.as_ref().map(|servers| servers.probe(is_repeated));
         }
     }
 }
@@ -137,7 +142,8 @@ impl<T: AsyncRead + Unpin, S: Servers> ReadFilter<T> for KeepaliveFilter<S> {
         Poll::Ready(Ok(()))
     }
 
-    fn on_write(&mut self) {
+    fn on_written(&mut self, bytes: usize) {
+        self.written = self.written.saturating_add(bytes);
         self.written_at = Instant::now();
     }
 }
@@ -167,7 +173,7 @@ mod tests {
             true
         }
 
-        fn probe(&self) -> BoxFuture<'static, ()> {
+        fn probe(&self, _is_repeated: bool) -> BoxFuture<'static, ()> {
             self.clone().cancelled_owned().boxed()
         }
     }

@@ -110,12 +110,14 @@ pub(super) fn a_frozen_pod_loses_only_its_own_streams(lab: &mut Lab) -> Check {
             }
 
             frozen.is_frozen.send_replace(true);
-            sleep(KEEPALIVE_TIME).await;
-            let ping = timeout(5 * KEEPALIVE_TIME, channel.pings.ping(Ping::opaque())).await;
-            assert!(
-                ping.is_ok_and(|pong| pong.is_ok()),
-                "the healthy pod answers for the channel"
-            );
+            for _ in 0..2 {
+                sleep(KEEPALIVE_TIME).await;
+                let ping = timeout(5 * KEEPALIVE_TIME, channel.pings.ping(Ping::opaque())).await;
+                assert!(
+                    ping.is_ok_and(|pong| pong.is_ok()),
+                    "the healthy pod answers for the channel"
+                );
+            }
 
             let mut open: FuturesUnordered<_> =
                 channel.stalled.iter_mut().map(|(response, _)| response).collect();
